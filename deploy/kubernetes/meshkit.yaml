@@ -11,8 +11,8 @@ metadata:
   name: meshkit
   namespace: "meshkit"
   labels:
-    app.kubernetes.io/name: meshkit
     app.kubernetes.io/instance: meshkit
+    app.kubernetes.io/name: meshkit
 spec:
   maxUnavailable: 1
   # Without a quorum no pod is ready, and an upgrade must still be able to repair them.
@@ -27,8 +27,8 @@ metadata:
   name: meshkit-admin
   namespace: "meshkit"
   labels:
-    app.kubernetes.io/name: meshkit
     app.kubernetes.io/instance: meshkit
+    app.kubernetes.io/name: meshkit
 ---
 # Source: meshkit/templates/access.yaml
 apiVersion: v1
@@ -37,8 +37,8 @@ metadata:
   name: meshkit-backup
   namespace: "meshkit"
   labels:
-    app.kubernetes.io/name: meshkit
     app.kubernetes.io/instance: meshkit
+    app.kubernetes.io/name: meshkit
 ---
 # Source: meshkit/templates/access.yaml
 apiVersion: v1
@@ -47,8 +47,8 @@ metadata:
   name: meshkit-controller
   namespace: "meshkit"
   labels:
-    app.kubernetes.io/name: meshkit
     app.kubernetes.io/instance: meshkit
+    app.kubernetes.io/name: meshkit
 ---
 # Source: meshkit/templates/access.yaml
 apiVersion: v1
@@ -57,8 +57,26 @@ metadata:
   name: meshkit-node
   namespace: "meshkit"
   labels:
-    app.kubernetes.io/name: meshkit
     app.kubernetes.io/instance: meshkit
+    app.kubernetes.io/name: meshkit
+---
+# Source: meshkit/templates/fixed.yaml
+# Argo CD applies this first, and stops if a fixed value has changed. Its name must not depend on the values.
+apiVersion: v1
+kind: ConfigMap
+metadata:
+  name: meshkit-fixed-values
+  namespace: "meshkit"
+  labels:
+    app.kubernetes.io/instance: meshkit
+    app.kubernetes.io/name: meshkit
+  annotations:
+    argocd.argoproj.io/sync-wave: "-1"
+immutable: true
+data:
+  name: "meshkit"
+  values: '{"apiHost":"","cluster":"main","domain":"cluster.local","mesh":"prod","size":3}'
+
 ---
 # Source: meshkit/templates/backup.yaml
 apiVersion: v1
@@ -67,8 +85,8 @@ metadata:
   name: meshkit-backups
   namespace: "meshkit"
   labels:
-    app.kubernetes.io/name: meshkit
     app.kubernetes.io/instance: meshkit
+    app.kubernetes.io/name: meshkit
   annotations:
     helm.sh/resource-policy: keep
     argocd.argoproj.io/sync-options: Delete=false,Prune=false
@@ -85,8 +103,8 @@ metadata:
   name: meshkit-node
   namespace: "meshkit"
   labels:
-    app.kubernetes.io/name: meshkit
     app.kubernetes.io/instance: meshkit
+    app.kubernetes.io/name: meshkit
 rules:
   - apiGroups: [""]
     resources: [configmaps]
@@ -100,8 +118,8 @@ metadata:
   name: meshkit-controller
   namespace: "meshkit"
   labels:
-    app.kubernetes.io/name: meshkit
     app.kubernetes.io/instance: meshkit
+    app.kubernetes.io/name: meshkit
 rules:
   - apiGroups: [""]
     resources: [configmaps]
@@ -135,8 +153,8 @@ metadata:
   name: meshkit-controller
   namespace: "meshkit"
   labels:
-    app.kubernetes.io/name: meshkit
     app.kubernetes.io/instance: meshkit
+    app.kubernetes.io/name: meshkit
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: meshkit-controller}
 subjects:
   - {kind: ServiceAccount, name: meshkit-controller, namespace: "meshkit"}
@@ -148,8 +166,8 @@ metadata:
   name: meshkit-node
   namespace: "meshkit"
   labels:
-    app.kubernetes.io/name: meshkit
     app.kubernetes.io/instance: meshkit
+    app.kubernetes.io/name: meshkit
 roleRef: {apiGroup: rbac.authorization.k8s.io, kind: Role, name: meshkit-node}
 subjects:
   - {kind: ServiceAccount, name: meshkit-node, namespace: "meshkit"}
@@ -162,9 +180,9 @@ metadata:
   name: meshkit
   namespace: "meshkit"
   labels:
-    app.kubernetes.io/name: meshkit
+    app.kubernetes.io/component: nodes
     app.kubernetes.io/instance: meshkit
-    app.kubernetes.io/component: "nodes"
+    app.kubernetes.io/name: meshkit
 spec:
   clusterIP: None
   # Nodes must reach each other before they can become ready.
@@ -183,8 +201,8 @@ metadata:
   name: meshkit-api
   namespace: "meshkit"
   labels:
-    app.kubernetes.io/name: meshkit
     app.kubernetes.io/instance: meshkit
+    app.kubernetes.io/name: meshkit
 spec:
   selector: {app: meshkit}
   ports:
@@ -199,8 +217,8 @@ metadata:
   name: meshkit-backup
   namespace: "meshkit"
   labels:
-    app.kubernetes.io/name: meshkit
     app.kubernetes.io/instance: meshkit
+    app.kubernetes.io/name: meshkit
 spec:
   replicas: 1
   strategy: {type: Recreate}
@@ -209,7 +227,7 @@ spec:
     matchLabels: {app: meshkit-backup}
   template:
     metadata:
-      labels: {app: meshkit-backup}
+      labels: {"app":"meshkit-backup"}
     spec:
       serviceAccountName: meshkit-backup
       automountServiceAccountToken: false
@@ -234,8 +252,7 @@ spec:
             periodSeconds: 5
             timeoutSeconds: 5
             failureThreshold: 1
-          resources:
-            requests: {cpu: 10m, memory: 64Mi}
+          resources: {"requests":{"cpu":"10m","memory":"64Mi"}}
           args:
             - kubernetes
             - backup
@@ -244,6 +261,9 @@ spec:
             - --every=6h
             - --keep=28
             - --state-dir=/run/meshkit-state
+            - --metrics=0.0.0.0:9401
+          ports:
+            - {name: metrics, containerPort: 9401}
           env:
             - {name: MESH_CONTEXT, value: /run/meshkit/context.toml}
             - {name: MESH_TOKEN_FILE, value: /run/meshkit-token/token}
@@ -266,7 +286,7 @@ spec:
 
 ---
 # Source: meshkit/templates/controller.yaml
-# Renews the certificates, replaces outdated nodes, creates the services' namespaces, and adds and removes read-only nodes.
+# Renews the certificates, replaces outdated nodes, applies the services' namespaces, and adds and removes read-only nodes.
 # It is ready when nothing is left to do, so `helm upgrade --wait` waits for the whole rollout.
 apiVersion: apps/v1
 kind: Deployment
@@ -274,8 +294,8 @@ metadata:
   name: meshkit-controller
   namespace: "meshkit"
   labels:
-    app.kubernetes.io/name: meshkit
     app.kubernetes.io/instance: meshkit
+    app.kubernetes.io/name: meshkit
 spec:
   replicas: 1
   strategy: {type: Recreate}
@@ -284,7 +304,7 @@ spec:
     matchLabels: {app: meshkit-controller}
   template:
     metadata:
-      labels: {app: meshkit-controller}
+      labels: {"app":"meshkit-controller"}
       annotations:
         meshkit/controller.json: |
           {
@@ -326,7 +346,7 @@ spec:
                 "secret": "meshkit-node-3"
               }
             ],
-            "checksum": "65c4761f9d70639ec438d6a4b0df5e8321a6f98623096e3b6139a6021e79c930",
+            "checksum": "c56a6a97d32eeef5b635342bcd70ca6cb2ba0fe6848b66183a9b0505850de195",
             "clientNamespaces": [
               "meshkit"
             ],
@@ -339,7 +359,7 @@ spec:
             "mesh": "prod",
             "minReadySeconds": 30,
             "name": "meshkit",
-            "namespaces": [],
+            "namespaces": {},
             "trust": ""
           }
     spec:
@@ -365,8 +385,7 @@ spec:
             periodSeconds: 5
             timeoutSeconds: 5
             failureThreshold: 1
-          resources:
-            requests: {cpu: 10m, memory: 64Mi}
+          resources: {"requests":{"cpu":"10m","memory":"64Mi"}}
           args: [kubernetes, control, --settings=/etc/meshkit/controller.json, --state-dir=/run/meshkit-state]
           env:
             - {name: MESH_CONTEXT, value: /run/meshkit-state/context.toml}
@@ -397,10 +416,12 @@ metadata:
   name: meshkit
   namespace: "meshkit"
   labels:
-    app.kubernetes.io/name: meshkit
     app.kubernetes.io/instance: meshkit
+    app.kubernetes.io/name: meshkit
   annotations:
-    meshkit/checksum: "65c4761f9d70639ec438d6a4b0df5e8321a6f98623096e3b6139a6021e79c930"
+    meshkit/checksum: "c56a6a97d32eeef5b635342bcd70ca6cb2ba0fe6848b66183a9b0505850de195"
+    meshkit/chart: "meshkit"
+    meshkit/one-voter-per-machine: "true"
 spec:
   serviceName: meshkit
   replicas: 3
@@ -415,7 +436,7 @@ spec:
     matchLabels: {app: meshkit}
   template:
     metadata:
-      labels: {app: meshkit}
+      labels: {"app":"meshkit"}
       annotations:
         # Unlike a ConfigMap, this reaches only replaced pods. A mistake in it therefore stops at most one node.
         meshkit/node.toml: |
@@ -464,6 +485,7 @@ spec:
         fsGroup: 10001
         fsGroupChangePolicy: OnRootMismatch
         seccompProfile: {type: RuntimeDefault}
+      affinity: {"podAntiAffinity":{"requiredDuringSchedulingIgnoredDuringExecution":[{"labelSelector":{"matchLabels":{"app":"meshkit"}},"topologyKey":"kubernetes.io/hostname"}]}}
       topologySpreadConstraints:
         - topologyKey: kubernetes.io/hostname
           maxSkew: 1

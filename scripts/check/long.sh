@@ -148,11 +148,17 @@ step_upgrade() { cargo_test --test e2e "$UPGRADE_TEST"; }
 # Isolates a hot key in a new fleet, with default settings.
 step_hotkey() { cargo_test --test e2e "$HOT_KEY_TEST"; }
 
-# Upgrades, damages and restores the Helm chart's cluster. Each file has its own API server and deadline.
+# Upgrades, damages and restores the Helm chart's cluster, on the real image. Each file has its own API server and deadline.
 step_chart() {
     local file code=0
-    needs "${CLUSTER_NEEDS[@]}" debian
-    for file in upgrades losses migration read_only; do
+    needs "${CLUSTER_NEEDS[@]}" debian released
+    if have buildah; then
+        export MESHKIT_IMAGE=$log/image
+        limited scripts/package/image.sh "$PROGRAMS" "$MESHKIT_IMAGE"
+    else
+        skip "chart image" "$(why_missing buildah)"
+    fi
+    for file in upgrades losses migration read_only platforms; do
         count_pytest tests/kubernetes/run.sh "tests/kubernetes/test_$file.py" || code=$?
     done
     return "$code"

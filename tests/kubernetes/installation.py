@@ -12,7 +12,7 @@ from typing import Any
 import pytest
 from images import CHART, EXAMPLES, ROOT, build_images
 from standin.api import TIMEOUT_S, Resource, wait_until
-from standin.cluster import Cluster, is_ready
+from standin.cluster import MACHINES, Cluster, is_ready
 from standin.pods import Pod
 
 NAMESPACE = "meshkit"
@@ -30,6 +30,9 @@ class Release:
         """Removes the namespaces of the previous scenario."""
         self.cluster = cluster
         cluster.machine.down.clear()
+        cluster.dns.is_ipv6 = False
+        self.chart = CHART
+        self.set_schedulable(True, *MACHINES)
         self.kubectl("delete", "namespace", NAMESPACE, "shop", "--ignore-not-found", "--wait=false")
         for namespace in NAMESPACE, "shop":
             self.kubectl("-n", namespace, "delete", "pods", "--all", "--grace-period=0", "--force")
@@ -40,8 +43,14 @@ class Release:
     def kubectl(self, *arguments: str | Path, stdin: str = "") -> str:
         return self.cluster.run("kubectl", "-n", NAMESPACE, *arguments, stdin=stdin)
 
+    def set_schedulable(self, is_schedulable: bool, *machines: str) -> None:
+        """Uncordons or cordons machines. It also sets the taint, because the node lifecycle controller is off."""
+        taints = [] if is_schedulable else [{"key": "node.kubernetes.io/unschedulable", "effect": "NoSchedule"}]
+        patch = json.dumps({"spec": {"unschedulable": not is_schedulable, "taints": taints}})
+        self.kubectl("patch", "node", *machines, "--type=merge", f"--patch={patch}")
+
     def helm(self, verb: str, *options: str | Path) -> str:
-        return self.cluster.run("helm", verb, "meshkit", CHART, "-n", NAMESPACE, *options)
+        return self.cluster.run("helm", verb, "meshkit", self.chart, "-n", NAMESPACE, *options)
 
     def install(self, *options: str | Path) -> None:
         self.helm("install", "--create-namespace", "--set=minReadySeconds=1", *options)

@@ -9,7 +9,7 @@ from kubernetes_validate.utils import SchemaNotFoundError, ValidationError, late
 
 OLDEST_KUBERNETES = "1.32"
 # These kinds belong to other projects, whose schemas are not available offline.
-CUSTOM_KINDS = {"Certificate", "PrometheusRule", "ServiceMonitor"}
+CUSTOM_KINDS = {"Certificate", "PodMonitor", "PrometheusRule", "ServiceMonitor"}
 EVERY_OPTION = """
 --set size=5,name=other,mesh=lab,cluster=one,domain=k8s.example,restore=true,image.pullSecrets={registry}
 --set monitoring.serviceMonitor=true,monitoring.rules=true,monitoring.dashboards=true,monitoring.labels.team=sre
@@ -17,6 +17,11 @@ EVERY_OPTION = """
 --set providers[0].issuer=https://id.example.com,providers[0].client_id=mesh,config.log.level=debug
 --set grants[0].serviceAccount=shop/gateway,grants[0].scopes={mesh.read},priorityClassName=high,nodeSelector.disk=ssd
 --set readOnly.count=10,readOnly.firstId=11,readOnly.resources.requests.cpu=2
+--set backup.podAnnotations.inject=false,controller.podAnnotations.inject=false
+--set ipv6=true,labels.cost=7,podLabels.team=sre,image.pullPolicy=Always,image.digest=sha256:0,service.type=NodePort
+--set env[0].name=HTTPS_PROXY,env[0].value=http://proxy:3128,containerSecurityContext.runAsUser=7,service.annotations.a=b
+--set topologySpreadConstraints[0].topologyKey=rack,topologySpreadConstraints[0].maxSkew=1
+--set topologySpreadConstraints[0].whenUnsatisfiable=DoNotSchedule,controller.resources.limits.memory=1Gi
 """
 VALUES = [
     [],
@@ -36,6 +41,11 @@ REFUSALS = {
     "services[0].name=orders": "Set its `serviceAccounts`",
     "services[0].name=orders,services[0].serviceAccounts={orders}": "Write NAMESPACE/NAME",
     "providers[0].issuer=http://id.example.com,providers[0].client_id=mesh": "begins with https://",
+    "providers[0].client_id=123456789012345678": "want string",
+    "providers[0].grant[0].scope=mesh.read": "'scope' not allowed",
+    "grants[0].scopes={mesh.opperate}": "it is not a scope",
+    "services[0].name=a,services[0].serviceAccounts={a/a},services[0].namespaces[0].name=n,"
+    "services[0].namespaces[1].name=n": "the namespace n twice",
     "config.mesh.id=other": "the chart sets this key",
     "regions.apiHost=mesh.example.com": "each node needs its own name",
     "certificates.issuerRef.name=my-ca,certificates.authority.secret=ca": "one CA signs",
@@ -99,6 +109,10 @@ class Chart(unittest.TestCase):
         grant = "system:serviceaccount:meshkit:meshkit-controller"
         self.assertNotIn(grant, render())
         self.assertIn(grant, render("--set", "readOnly.count=0"))
+
+    def test_openshift_chooses_the_user_ids(self) -> None:
+        self.assertIn("10001", render())
+        self.assertNotIn("10001", render("--api-versions=security.openshift.io/v1"))
 
     def test_chart_has_the_workspace_version(self) -> None:
         chart = yaml.safe_load((CHART / "Chart.yaml").read_text())

@@ -1,15 +1,17 @@
-"""A mesh that the manifests of release 0.2.0 have founded, and changes that a running mesh cannot take."""
+"""Meshes that earlier releases have founded, and changes that a running mesh cannot take."""
 
 import os
 import subprocess
 from pathlib import Path
 
 import pytest
-from images import ROOT, VERSION
+from images import CHART, EXAMPLES, ROOT, VERSION, node_image
 from installation import NODES, WAIT, Release, host
-from standin.api import TIMEOUT_S, stays_true, wait_until
+from standin.api import TIMEOUT_S, wait_until
+from standin.cluster import MACHINES
 
 RELEASE_0_2_0 = "af78603"
+RELEASE_0_3_0 = "91c7fcdb"
 
 
 def start_from_released_manifests(release: Release, keys: Path) -> None:
@@ -57,18 +59,51 @@ def test_chart_takes_over_a_mesh_of_the_released_manifests(release: Release, tmp
     release.assert_one_mesh("before")
 
 
-def test_change_of_a_fixed_value_is_refused_and_harms_nothing(release: Release) -> None:
-    release.install(*WAIT)
-    release.mesh("peers", "register", "before", "--endpoint", "10.0.0.1:80")
+def test_installation_of_the_last_release_upgrades_in_place_even_on_one_machine(
+    release: Release, tmp_path: Path
+) -> None:
+    archive = subprocess.check_output(["git", "archive", RELEASE_0_3_0, "deploy"], cwd=ROOT)
+    subprocess.run(["tar", "-x"], cwd=tmp_path, input=archive, check=True)
+    release.cluster.machine.images["meshkit:0.3.0"] = node_image(
+        tmp_path / "usr", Path(os.environ["MESHKIT_BIN"], "released")
+    )
+    release.chart = tmp_path / CHART.relative_to(ROOT)
+    release.kubectl("create", "namespace", "shop")
+    release.install(
+        *WAIT,
+        "-f",
+        EXAMPLES / "services.yaml",
+        f'--set-json=nodeSelector={{"kubernetes.io/hostname": "{MACHINES[0]}"}}',
+    )
+    release.mark("before")
+    release.mesh("namespaces", "policy", "orders", "--approvals", "operator")
 
-    def state() -> tuple[dict[str, str], str]:
-        return release.node_uids(), release.kubectl("get", "secrets", "-l", "meshkit/certificate", "-o", "yaml")
-
-    before = state()
-    with pytest.raises(Exception, match="Forbidden"):
-        release.upgrade("--set=size=5", "--set=cluster=other")
-    wait_until("the controller names the cure", lambda: "helm rollback" in release.pod("meshkit-controller").logs())
-    stays_true("pods and certificates stay", lambda: state() == before, 10, pause_s=2)
-    release.cluster.run("helm", "rollback", "meshkit", "-n", "meshkit", *WAIT)
-    assert state() == before
+    release.chart = CHART
+    with pytest.raises(AssertionError, match="cannot change `name`"):
+        release.upgrade("--set=name=mesh")
+    with release.counting_ready_nodes() as counts:
+        release.upgrade(*WAIT)
+    assert min(counts) == 2
+    assert {pod["spec"]["containers"][0]["image"] for pod in release.nodes().values()} == {f"meshkit:{VERSION}"}
     release.assert_one_mesh("before")
+    assert release.mesh("export")["namespaces"]["orders"] == {
+        "service": "orders",
+        "shards": 64,
+        "approvals": "operator",
+    }
+    assert f"share the machine {MACHINES[0]}" in release.pod("meshkit-controller").logs()
+
+
+def test_change_of_a_fixed_value_is_refused_before_anything_changes(release: Release) -> None:
+    release.install("--set=name=mesh,storage.size=1.5Gi")
+    with pytest.raises(AssertionError, match='cannot change `name` from "mesh" to "meshkit"'):
+        release.helm("upgrade", "--set=storage.size=1.5Gi")
+    changes = "size=5 mesh=lab cluster=other domain=example.com regions.apiHost=n{n}.example.com storage.size=1Ti"
+    for change in [*changes.split(), "storage.className=fast", "backup.storage.className=fast"]:
+        with pytest.raises(AssertionError, match=f"cannot change `{change.split('=')[0]}`"):
+            release.upgrade(f"--set={change}")
+    assert len(release.kubectl("get", "secrets", "-l", "owner=helm", "-o", "name").split()) == 1
+    release.upgrade("--set=storage.size=1536Mi")
+    # Argo CD renders without a cluster, and applies this object first.
+    with pytest.raises(AssertionError, match="immutable"):
+        release.kubectl("apply", "-f", "-", stdin=release.helm("template", "--show-only=templates/fixed.yaml"))

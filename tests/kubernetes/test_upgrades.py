@@ -50,6 +50,15 @@ def test_missing_image_stops_no_node_and_a_bad_setting_one_until_the_rollback(re
         release.upgrade("--set=config.raft.unknown_key=1")
         wait_until("a node refuses the setting", lambda: "unknown_key" in release.pod("meshkit-3").logs())
         stays_true("the others serve", lambda: release.ready_nodes() == set(NODES[:2]), OBSERVATION_S)
+    assert min(counts) == 2
+    # A second node that is down for a while must not get the bad setting.
+    release.cluster.machine.down.add((NAMESPACE, NODES[1]))
+    stays_true(
+        "the others stay", lambda: all(release.node_uids()[node] == before[node] for node in NODES[:2]), OBSERVATION_S
+    )
+    release.cluster.machine.down.clear()
+    wait_until("the others serve again", lambda: release.ready_nodes() == set(NODES[:2]))
+    with release.counting_ready_nodes() as counts:
         release.cluster.run("helm", "rollback", "meshkit", "-n", NAMESPACE, *WAIT)
     assert min(counts) == 2
     assert release.ready_nodes() == set(NODES)

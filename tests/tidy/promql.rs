@@ -16,9 +16,12 @@ pub struct Metrics(BTreeMap<String, BTreeSet<String>>);
 impl Metrics {
     pub fn documented(files: &[File]) -> Self {
         let mut series = BTreeMap::from([("up".to_owned(), BTreeSet::new())]);
-        let pages = files
-            .iter()
-            .filter(|file| matches!(&*file.path, "docs/metrics.md" | "docs/agent.md"));
+        let pages = files.iter().filter(|file| {
+            matches!(
+                &*file.path,
+                "docs/metrics.md" | "docs/agent.md" | "deploy/helm/meshkit/README.md"
+            )
+        });
         for row in pages.flat_map(|page| page.text.lines()) {
             let cells: Vec<&str> = row.split('|').map(|cell| cell.trim_matches([' ', '`'])).collect();
             let ["", name, kind, labels, ..] = cells[..] else {

@@ -11,6 +11,10 @@ region: ""
 size: 3
 # The DNS domain of the Kubernetes cluster (fixed).
 domain: cluster.local
+# true: listen on IPv6 too. A cluster whose Services have IPv6 addresses needs it.
+ipv6: false
+# true: a voter stays pending rather than share a machine with another. null: true, but an installation keeps its rule.
+oneVoterPerMachine: null
 
 # Nodes that serve routers and never vote. They share the voters' other values.
 readOnly:
@@ -25,6 +29,8 @@ image:
   repository: meshkit
   # Empty: the chart's appVersion.
   tag: ""
+  digest: ""
+  pullPolicy: ""
   pullSecrets: []
 
 # Each node's volume (fixed). An empty className selects the default class.
@@ -36,11 +42,11 @@ storage:
 # Later, use `mesh config set retention.history=…`.
 history: 90d
 
-# Services whose pods join with their ServiceAccount. The mesh's namespaces are created if they are missing.
+# Services whose pods join with their ServiceAccount. Their namespaces take the keys of `mesh apply`.
 #   - name: orders
 #     serviceAccounts: [shop/orders]
 #     namespaces:
-#       - {name: orders, shards: 64}    # optional: ownership, replicas, strategy
+#       - {name: orders, shards: 64}    # without `shards`, it is elastic
 services: []
 
 # Scopes for other ServiceAccounts, such as that of `mesh proxy` or of a deployment pipeline.
@@ -83,6 +89,19 @@ backup:
   storage:
     size: 20Gi
     className: ""
+  # Empty: small requests, and the limits of the nodes.
+  resources: {}
+  podAnnotations: {}
+
+controller:
+  # Empty: small requests, and the limits of the nodes.
+  resources: {}
+  podAnnotations: {}
+
+# The Service of the ready nodes, for the console and REST clients.
+service:
+  type: ""
+  annotations: {}
 
 # true: never found an empty mesh, and wait for a backup.
 restore: false
@@ -112,11 +131,24 @@ config: {}
 # A rollout waits this long after a node is ready, so that cached DNS answers for its old pod expire.
 minReadySeconds: 30
 
-# For the nodes' pods. The controller and the backups share priorityClassName, nodeSelector and tolerations.
+# For the nodes' pods.
 resources:
   requests: {cpu: 500m, memory: 512Mi}
 podAnnotations: {}
+affinity: {}
+# Empty: spread over machines, and over zones if possible. The chart adds the labelSelector.
+topologySpreadConstraints: []
+# Further variables, such as [{name: HTTPS_PROXY, value: "http://proxy:3128"}] for the way to a provider.
+env: []
+
+# For all pods.
+podLabels: {}
 priorityClassName: ""
 nodeSelector: {}
 tolerations: []
-affinity: {}
+# Each replaces a default that meets the restricted Pod Security Standard. On OpenShift, that default names no user.
+podSecurityContext: {}
+containerSecurityContext: {}
+
+# For the chart's objects in this namespace, and its pods.
+labels: {}

@@ -1,19 +1,19 @@
-"""The whole cluster: the control plane, and one machine that runs every pod."""
+"""The whole cluster: the control plane, and one machine that runs the pods of all its Kubernetes nodes."""
 
 import os
 import subprocess
 import time
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from pathlib import Path
 from threading import Event, Thread
 
 from . import control_plane, network
-from .api import TICK_S, TIMEOUT_S, Cache, Resource, StaleError, path_of
+from .api import TICK_S, TIMEOUT_S, Cache, Resource
 from .pods import Machine, Pod
 from .runtime import Image
 from .volumes import Sources
 
-MACHINE = "local"
+MACHINES = [f"machine-{number}" for number in range(1, 6)]
 
 
 def is_ready(pod: Resource) -> bool:
@@ -28,7 +28,10 @@ class Cluster:
         network.create(folder)
         self.env = os.environ | {"KUBECONFIG": str(folder / "kubeconfig"), "HOME": str(folder)}
         self.api, stopping = control_plane.start(folder, cleanup), Event()
-        self.api.call("POST", "/api/v1/nodes", {"metadata": {"name": MACHINE}})
+        for name in MACHINES:
+            metadata = {"name": name, "labels": {"kubernetes.io/hostname": name}}
+            capacity = {"cpu": "64", "memory": "64Gi", "pods": "110"}
+            self.api.call("POST", "/api/v1/nodes", {"metadata": metadata, "status": {"capacity": capacity}})
         self.pods, config_maps, secrets, claims = (
             Cache(self.api, f"/api/v1/{kind}", stopping)
             for kind in ("pods", "configmaps", "secrets", "persistentvolumeclaims")
@@ -38,33 +41,23 @@ class Cluster:
         self.machine = Machine(self.sources, self.pods, images, folder / "pods", stopping)
         # Every pod that has run, by UID and in the order of their start.
         self.started: dict[str, Pod] = {}
-        self.scheduler = Thread(target=self.schedule, daemon=True)
-        self.scheduler.start()
+        self.kubelet = Thread(target=self.start_pods, daemon=True)
+        self.kubelet.start()
         cleanup.callback(self.stop)
 
-    def schedule(self) -> None:
+    def start_pods(self) -> None:
         while not self.machine.stopping.is_set():
             for claim in self.sources.claims.all():
                 if not (self.sources.disks / claim["metadata"]["uid"]).exists():
                     self.sources.provision(claim)
             for pod in self.pods.all():
-                if "nodeName" not in pod["spec"]:
-                    self.bind(pod)
-                elif pod["metadata"]["uid"] not in self.started:
+                if "nodeName" in pod["spec"] and pod["metadata"]["uid"] not in self.started:
                     self.started[pod["metadata"]["uid"]] = Pod(self.machine, pod)
             time.sleep(TICK_S)
 
-    def bind(self, pod: Resource) -> None:
-        metadata = pod["metadata"]
-        claims = filter(None, (volume.get("persistentVolumeClaim") for volume in pod["spec"].get("volumes", [])))
-        if all(self.sources.disk(metadata["namespace"], claim["claimName"]) for claim in claims):
-            binding = {"metadata": {"name": metadata["name"], "uid": metadata["uid"]}, "target": {"name": MACHINE}}
-            with suppress(StaleError):
-                self.api.call("POST", path_of("pods", pod) + "/binding", binding)
-
     def stop(self) -> None:
         self.machine.stopping.set()
-        self.scheduler.join(TIMEOUT_S)
+        self.kubelet.join(TIMEOUT_S)
         for pod in self.started.values():
             pod.thread.join(TIMEOUT_S)
 

@@ -25,7 +25,7 @@ class Container:
         self.state: Resource = {"waiting": {"reason": "PodInitializing"}}
         self.last_state: Resource = {}
         self.starts = 0
-        self.next_start = 0.0
+        self.next_start, self.restart_delay_s = 0.0, RESTART_DELAY_S
         self.has_started = self.is_ready = False
 
     def is_running(self) -> bool:
@@ -54,7 +54,7 @@ class Container:
         ended = {"exitCode": code, "reason": "Error" if code else "Completed", "finishedAt": now()}
         self.state = {"terminated": self.state["running"] | ended}
         if may_restart and (self.restart_policy == "Always" or (self.restart_policy == "OnFailure" and code)):
-            self.last_state, self.next_start = self.state, time.monotonic() + RESTART_DELAY_S
+            self.last_state, self.next_start = self.state, time.monotonic() + self.restart_delay_s
             self.wait("CrashLoopBackOff")
 
     def send(self, number: signal.Signals) -> None:

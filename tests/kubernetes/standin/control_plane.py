@@ -1,4 +1,4 @@
-"""Starts the real etcd, API server and controller manager."""
+"""Starts the real etcd, API server, controller manager and scheduler."""
 
 import json
 import secrets
@@ -13,10 +13,11 @@ API_SERVER = f"""kube-apiserver --etcd-servers=http://127.0.0.1:2379 --bind-addr
     --advertise-address={ADDRESS} --endpoint-reconciler-type=none --cert-dir=certs --token-auth-file=tokens.csv
     --authorization-mode=RBAC --service-cluster-ip-range=10.96.0.0/16 --enable-priority-and-fairness=false
     --service-account-issuer=https://kubernetes.default.svc.cluster.local --service-account-key-file=sa.key
-    --service-account-signing-key-file=sa.key"""
-# The stand-in's machine sends no heartbeats, so the node lifecycle controller would evict its pods.
+    --service-account-signing-key-file=sa.key --disable-admission-plugins=TaintNodesByCondition"""
+# The stand-in's machines send no heartbeats, so the node lifecycle controller would evict their pods.
 CONTROLLERS = """kube-controller-manager --kubeconfig=kubeconfig --secure-port=0 --leader-elect=false
     --root-ca-file=certs/apiserver.crt --controllers=*,-node-lifecycle-controller --kube-api-qps=200"""
+SCHEDULER = "kube-scheduler --kubeconfig=kubeconfig --secure-port=0 --leader-elect=false"
 
 
 def start(folder: Path, cleanup: ExitStack) -> Api:
@@ -54,4 +55,5 @@ def start(folder: Path, cleanup: ExitStack) -> Api:
     server_process = spawn(API_SERVER)
     api = wait_until("the API server is ready", connect)
     spawn(CONTROLLERS)
+    spawn(SCHEDULER)
     return api

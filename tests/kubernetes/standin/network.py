@@ -11,6 +11,8 @@ from threading import Thread
 from .api import ADDRESS, Cache
 
 GATEWAY = "10.244.0.1"
+# Each pod also has its IPv4 address behind this prefix.
+IPV6_PREFIX = "fd00::"
 DNS = "10.96.0.10"
 DOMAIN = "cluster.local"
 # No address is used twice, so a replaced pod always gets another one.
@@ -31,6 +33,7 @@ def create(folder: Path) -> None:
     ip(
         "link add pods address 02:00:00:00:00:01 type bridge",
         f"address add {GATEWAY}/16 dev pods",
+        f"address add {IPV6_PREFIX}{GATEWAY}/64 dev pods nodad",
         "link set pods up",
         *(f"address add {address}/32 dev lo" for address in (ADDRESS, DNS)),
     )
@@ -58,6 +61,7 @@ def add_pod() -> str:
     ip(
         "link set lo up",
         f"address add {address}/16 dev eth0",
+        f"address add {IPV6_PREFIX}{address}/64 dev eth0 nodad",
         "link set eth0 up",
         f"route add default via {GATEWAY}",
         namespace=address,
@@ -70,10 +74,12 @@ def remove_pod(address: str) -> None:
 
 
 class Dns:
-    """Serves the A records of Services and their pods. Without kube-proxy, every Service behaves as a headless one."""
+    """Serves the addresses of Services and their pods. Without kube-proxy, every Service behaves as a headless one."""
 
     def __init__(self, slices: Cache) -> None:
         self.slices = slices
+        # If true, names have only IPv6 addresses.
+        self.is_ipv6 = False
         self.socket = socket.socket(type=socket.SOCK_DGRAM)
         self.socket.bind((DNS, 53))
         Thread(target=self.serve, daemon=True).start()
@@ -96,8 +102,9 @@ class Dns:
                 labels.append(query[end + 1 : end + 1 + length].decode().lower())
                 end += 1 + length
             found = self.resolve(".".join(labels))
-            is_for_ipv4 = query[end + 1 : end + 3] == b"\0\1"
+            kind, prefix = (28, IPV6_PREFIX) if self.is_ipv6 else (1, "")
+            packed = [ipaddress.ip_address(prefix + each).packed for each in found if query[end + 2] == kind]
             # Each record points at the question's name (RFC 1035, section 4.1.4), and lives for 5 s.
-            records = [struct.pack("!HHHIH", 0xC00C, 1, 1, 5, 4) + socket.inet_aton(a) for a in found if is_for_ipv4]
+            records = [struct.pack("!HHHIH", 0xC00C, kind, 1, 5, len(each)) + each for each in packed]
             header = struct.pack("!HHHHH", 0x8580 if found else 0x8583, 1, len(records), 0, 0)
             self.socket.sendto(query[:2] + header + query[12 : end + 5] + b"".join(records), client)

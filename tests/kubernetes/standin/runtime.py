@@ -12,7 +12,7 @@ from .api import TIMEOUT_S
 from .volumes import HAS_USERS
 
 PATH = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
-# Builds a root in the current folder from the machine's /usr, the image's /usr ($1) and the pod's /etc ($2).
+# Builds a root in the current folder from the layers of /usr ($1) and the pod's /etc ($2).
 BUILD_ROOT = """
 mount -t tmpfs -o mode=755 tmpfs root
 cd root
@@ -21,7 +21,7 @@ mkdir -m 1777 tmp
 ln -s ../run var/run
 cp -r "$2" etc
 for name in bin sbin lib lib64; do ln -s "usr/$name" "$name"; done
-mount -t overlay -o "lowerdir=$1:/usr" overlay usr
+mount -t overlay -o "lowerdir=$1" overlay usr
 mount --rbind /dev dev
 mount -t proc proc proc
 """
@@ -34,8 +34,8 @@ exec chroot . sh -c 'echo; exec "$@" >&2' sh "$@"
 
 @dataclass
 class Image:
-    # Its files are laid over the machine's /usr.
-    usr: Path
+    # The layers of its /usr, from the top. An overlay needs at least two.
+    layers: list[Path]
     entrypoint: list[str]
     arguments: list[str]
     user: int
@@ -85,7 +85,14 @@ class Process:
     def __init__(self, sandbox: Sandbox, command: list[str], log: Path) -> None:
         self.sandbox, self.was_killed = sandbox, False
         launcher = ["nsenter", f"--net=/run/netns/{sandbox.address}", "unshare", "--mount", "--uts", "--pid", "--fork"]
-        script = ["sh", "-ec", sandbox.script(), "sh", str(sandbox.image.usr), str(sandbox.folder / "etc")]
+        script = [
+            "sh",
+            "-ec",
+            sandbox.script(),
+            "sh",
+            ":".join(map(str, sandbox.image.layers)),
+            str(sandbox.folder / "etc"),
+        ]
         with log.open("a") as output:
             self.launcher = subprocess.Popen(
                 launcher + script + sandbox.as_user(command),

@@ -32,9 +32,13 @@ class Sources:
     disks: Path
 
     def provision(self, claim: Resource) -> None:
-        """Creates a volume, which the real controller then binds."""
+        """Creates a volume, which the real controller then binds. Only a size in Ki is enforced."""
         metadata, spec = claim["metadata"], claim["spec"]
         (self.disks / metadata["uid"] / "lost+found").mkdir(0o700, parents=True)
+        if (size := spec["resources"]["requests"]["storage"]).endswith("Ki"):
+            subprocess.run(
+                ["mount", "-t", "tmpfs", "-o", f"size={size[:-1]}", "tmpfs", self.disks / metadata["uid"]], check=True
+            )
         volume = {
             "accessModes": spec["accessModes"],
             "capacity": spec["resources"]["requests"],

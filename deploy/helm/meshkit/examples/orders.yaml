@@ -4,6 +4,17 @@ kind: ServiceAccount
 metadata:
   name: orders
 ---
+# A machine's drain takes one pod at a time, so its shards always have somewhere to go.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: orders
+spec:
+  maxUnavailable: 1
+  unhealthyPodEvictionPolicy: AlwaysAllow
+  selector:
+    matchLabels: {app: orders}
+---
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -23,6 +34,13 @@ spec:
       serviceAccountName: orders
       automountServiceAccountToken: false
       enableServiceLinks: false
+      topologySpreadConstraints:
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          matchLabelKeys: [pod-template-hash]
+          labelSelector:
+            matchLabels: {app: orders}
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -37,6 +55,7 @@ spec:
           command: [python3, -m, meshkit.sentinel, /run/meshkit-proofs]
           resources:
             requests: {cpu: 10m, memory: 64Mi}
+            limits: {memory: 128Mi}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -65,6 +84,7 @@ spec:
             periodSeconds: 2
           resources:
             requests: {cpu: 100m, memory: 128Mi}
+            limits: {memory: 512Mi}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

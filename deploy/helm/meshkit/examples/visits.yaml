@@ -14,6 +14,17 @@ spec:
   ports:
     - {name: http, port: 8080}
 ---
+# A machine's drain takes one pod at a time, so its shards always have somewhere to go.
+apiVersion: policy/v1
+kind: PodDisruptionBudget
+metadata:
+  name: visits
+spec:
+  maxUnavailable: 1
+  unhealthyPodEvictionPolicy: AlwaysAllow
+  selector:
+    matchLabels: {app: visits}
+---
 apiVersion: apps/v1
 kind: Deployment
 metadata:
@@ -33,6 +44,13 @@ spec:
       automountServiceAccountToken: false
       enableServiceLinks: false
       terminationGracePeriodSeconds: 60
+      topologySpreadConstraints:
+        - topologyKey: kubernetes.io/hostname
+          maxSkew: 1
+          whenUnsatisfiable: ScheduleAnyway
+          matchLabelKeys: [pod-template-hash]
+          labelSelector:
+            matchLabels: {app: visits}
       securityContext:
         runAsNonRoot: true
         runAsUser: 10001
@@ -44,12 +62,30 @@ spec:
         - name: copy-mesh
           image: meshkit:0.4.0
           command: [cp, /usr/lib/meshkit/static/mesh, /meshkit/mesh]
+          resources:
+            requests: {cpu: 10m, memory: 32Mi}
+            limits: {memory: 128Mi}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: agent, mountPath: /meshkit}
+        # The sentinel reports at once if the service's whole container is killed. So it needs a container of its own.
+        - name: sentinel
+          restartPolicy: Always
+          image: meshkit:0.4.0
+          command: [mesh, sentinel, /run/meshkit-proofs]
+          resources:
+            requests: {cpu: 10m, memory: 32Mi}
+            limits: {memory: 128Mi}
+          securityContext:
+            allowPrivilegeEscalation: false
+            readOnlyRootFilesystem: true
+            capabilities: {drop: [ALL]}
+          volumeMounts:
+            - {name: mesh, mountPath: /run/meshkit}
+            - {name: proofs, mountPath: /run/meshkit-proofs}
       containers:
         - name: visits
           image: node:22-slim
@@ -62,8 +98,7 @@ spec:
             - --upstream=127.0.0.1:8081
             - --key=path:2
             - --cache=restart
-            # The folder outlasts a restart of the container, so the next agent reports a crash at once.
-            - --state-dir=/meshkit/state
+            - --state-dir=/run/meshkit-proofs
             - --
           args: [node, /app/server.js, "8081"]
           env:
@@ -77,6 +112,7 @@ spec:
             periodSeconds: 2
           resources:
             requests: {cpu: 100m, memory: 128Mi}
+            limits: {memory: 512Mi}
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -84,10 +120,13 @@ spec:
           volumeMounts:
             - {name: agent, mountPath: /meshkit}
             - {name: mesh, mountPath: /run/meshkit}
+            - {name: proofs, mountPath: /run/meshkit-proofs}
             - {name: app, mountPath: /app}
       volumes:
         - name: agent
           emptyDir: {}
+        - name: proofs
+          emptyDir: {medium: Memory, sizeLimit: 1Mi}
         # The CA certificate, the nodes' addresses and a token for the mesh. Kubernetes keeps all three current.
         - name: mesh
           projected:

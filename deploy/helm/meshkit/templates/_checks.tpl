@@ -37,6 +37,7 @@
 
 {{- define "meshkit.checkAccess" -}}
 {{- $accounts := list }}
+{{- $namespaces := dict }}
 {{- range $i, $service := .services }}
   {{- include "meshkit.checkId" (list (printf "services[%d].name" $i) .name) }}
   {{- if not .serviceAccounts }}
@@ -45,15 +46,17 @@
   {{- $accounts = concat $accounts .serviceAccounts }}
   {{- range $j, $namespace := .namespaces }}
     {{- include "meshkit.checkId" (list (printf "services[%d].namespaces[%d].name" $i $j) .name) }}
-    {{- if not .shards }}
-      {{- fail (printf "cannot create the namespace %s: its number of shards is missing. Set `shards`, such as 64" .name) }}
+    {{- if hasKey $namespaces .name }}
+      {{- fail (printf "cannot use the namespace %s twice: it belongs to one service. Name it once in `services`" .name) }}
     {{- end }}
+    {{- $_ := set $namespaces .name true }}
   {{- end }}
 {{- end }}
 {{- range $i, $grant := .grants }}
   {{- if not .scopes }}
     {{- fail (printf "cannot use `grants[%d]`: it grants nothing. Set `scopes`, such as [mesh.read]" $i) }}
   {{- end }}
+  {{- include "meshkit.checkScopes" .scopes }}
   {{- $accounts = append $accounts (.serviceAccount | default "") }}
 {{- end }}
 {{- range $accounts }}
@@ -65,8 +68,17 @@
   {{- end }}
 {{- end }}
 {{- range $i, $provider := .providers }}
+  {{- range .grant }}{{ include "meshkit.checkScopes" .scopes }}{{ end }}
   {{- if not (and (hasPrefix "https://" (toString .issuer)) (or .client_id .kubernetes)) }}
     {{- fail (printf "cannot use `providers[%d]`: it needs an `issuer` that begins with https://, and a `client_id` or `kubernetes: true`. For this cluster's ServiceAccounts, use `services` and `grants`" $i) }}
+  {{- end }}
+{{- end }}
+{{- end }}
+
+{{- define "meshkit.checkScopes" -}}
+{{- range . }}
+  {{- if not (regexMatch "^mesh\\.(admin|(read|observe|operate)(:(service|namespace)/.+)?)$" .) }}
+    {{- fail (printf "cannot grant %q: it is not a scope. Write one such as mesh.read or mesh.operate:service/orders" .) }}
   {{- end }}
 {{- end }}
 {{- end }}

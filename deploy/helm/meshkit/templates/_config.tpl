@@ -9,8 +9,8 @@
 {{- $config := dict
       "node" (dict "data_dir" "/var/lib/meshkit/data")
       "mesh" (dict "id" $v.mesh "cluster" $v.cluster "region" $v.region "members" $members)
-      "api" (dict "listen" "0.0.0.0:7401")
-      "raft" (dict "listen" "0.0.0.0:7501")
+      "api" (dict "listen" (print (include "meshkit.anyAddress" .) ":7401"))
+      "raft" (dict "listen" (print (include "meshkit.anyAddress" .) ":7501"))
       "tls" (dict "ca_file" "/run/meshkit/ca.crt")
       "auth" (dict "provider" (prepend $v.providers $kubernetes))
       "retention" (dict "initial_history_ms" $v.history)
@@ -38,7 +38,7 @@
 {{- $own := list "admin" }}
 {{- if .Values.backup.enabled }}{{ $own = append $own "backup" }}{{ end }}
 {{- $hasCount := not (kindIs "invalid" .Values.readOnly.count) }}
-{{- if or $hasCount (include "meshkit.namespaces" . | fromJsonArray) }}{{ $own = append $own "controller" }}{{ end }}
+{{- if or $hasCount (include "meshkit.namespaces" . | fromJson) }}{{ $own = append $own "controller" }}{{ end }}
 {{- $grants := list }}
 {{- range $own }}
   {{- $subject := printf "system:serviceaccount:%s:%s-%s" $.Release.Namespace (include "meshkit.name" $) . }}
@@ -74,14 +74,12 @@
 {{- end }}
 {{- end }}
 
-{{/* The mesh's namespaces that the controller creates. A region that follows another gets them from there. */}}
+{{/* The mesh's namespaces that the controller applies. A region that follows another gets them from there. */}}
 {{- define "meshkit.namespaces" -}}
-{{- $namespaces := list }}
+{{- $namespaces := dict }}
 {{- range $service := ternary .Values.services list (empty .Values.regions.follow) }}
   {{- range .namespaces }}
-    {{- $flags := list (print "--service=" $service.name) }}
-    {{- range $flag, $value := omit . "name" }}{{ $flags = append $flags (printf "--%s=%v" $flag $value) }}{{ end }}
-    {{- $namespaces = append $namespaces (dict "name" .name "flags" $flags) }}
+    {{- $_ := set $namespaces .name (set (omit . "name") "service" $service.name) }}
   {{- end }}
 {{- end }}
 {{- toJson $namespaces }}
@@ -104,7 +102,7 @@
       "certificates" (include "meshkit.certificates" . | fromJsonArray)
       "trust" $v.certificates.trust
       "clientNamespaces" (include "meshkit.clientNamespaces" . | fromJsonArray)
-      "namespaces" (include "meshkit.namespaces" . | fromJsonArray) }}
+      "namespaces" (include "meshkit.namespaces" . | fromJson) }}
 {{- if not $v.certificates.issuerRef }}
   {{- $authority := dict "secret" (include "meshkit.authoritySecret" .) "isManaged" (empty $v.certificates.authority.secret) }}
   {{- $_ := set $settings "authority" (merge $authority (pick $v.certificates.authority "days" "overlap")) }}

@@ -5,7 +5,7 @@
 {{- end }}
 
 {{- define "meshkit.image" -}}
-{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}
+{{ .Values.image.repository }}:{{ .Values.image.tag | default .Chart.AppVersion }}{{ with .Values.image.digest }}@{{ . }}{{ end }}
 {{- end }}
 
 {{/* The name of the Service of ready nodes. Every node's certificate has it. */}}
@@ -95,11 +95,18 @@ spiffe://{{ .Values.mesh }}/client/prometheus
 name: {{ include "meshkit.name" $root }}{{ index . 1 }}
 namespace: {{ $root.Release.Namespace | quote }}
 labels:
-  app.kubernetes.io/name: meshkit
-  app.kubernetes.io/instance: {{ include "meshkit.name" $root }}
-  {{- range $labels := slice . 2 }}
-  {{- range $key, $value := $labels }}
-  {{ $key }}: {{ quote $value }}
-  {{- end }}
-  {{- end }}
+  {{- include "meshkit.labels" (prepend (slice . 2) $root) | nindent 2 }}
+{{- end }}
+
+{{/* Takes (list $), and optionally further labels. Earlier ones win, and the value `labels` comes last. */}}
+{{- define "meshkit.labels" -}}
+{{- $all := dict "app.kubernetes.io/name" "meshkit" "app.kubernetes.io/instance" (include "meshkit.name" (first .)) }}
+{{- range append (rest .) (first .).Values.labels }}
+  {{- range $key, $value := . }}{{ $all = merge $all (dict $key (toString $value)) }}{{ end }}
+{{- end }}
+{{- toYaml $all }}
+{{- end }}
+
+{{- define "meshkit.anyAddress" -}}
+{{ ternary "0.0.0.0" "[::]" (not .Values.ipv6) }}
 {{- end }}

@@ -19,8 +19,7 @@ volumeClaimTemplates:
       name: data
       # Kubernetes refuses any change of this template. That protects the values which the volumes' data depends on.
       annotations:
-        {{- $fixed := merge (pick .Values "mesh" "cluster" "size" "domain") (pick .Values.regions "apiHost") }}
-        meshkit/fixed: {{ toJson $fixed | squote }}
+        meshkit/fixed: {{ include "meshkit.fixedValues" . | squote }}
     spec:
       {{- include "meshkit.claimSpec" .Values.storage | nindent 6 }}
 {{- end }}
@@ -30,7 +29,7 @@ volumeClaimTemplates:
 {{- $name := include "meshkit.name" . }}
 {{- $app := ternary $name (include "meshkit.readOnlyName" .) (empty .isReadOnly) -}}
 metadata:
-  labels: {app: {{ $app }}}
+  labels: {{ include "meshkit.podLabels" (list . $app) }}
   annotations:
     {{- range $key, $value := .Values.podAnnotations }}
     {{ $key }}: {{ quote $value }}
@@ -44,10 +43,20 @@ metadata:
 spec:
   serviceAccountName: {{ $name }}-node
   {{- include "meshkit.podSettings" . | nindent 2 }}
-  {{- with .Values.affinity }}
+  {{- $affinity := deepCopy (.Values.affinity | default dict) }}
+  {{- if and (not .isReadOnly) (eq (include "meshkit.oneVoterPerMachine" .) "true") }}
+    {{- $rule := dict "topologyKey" "kubernetes.io/hostname" "labelSelector" (dict "matchLabels" (dict "app" $app)) }}
+    {{- $key := "requiredDuringSchedulingIgnoredDuringExecution" }}
+    {{- $rules := append (dig "podAntiAffinity" $key list $affinity) $rule }}
+    {{- $affinity = mergeOverwrite $affinity (dict "podAntiAffinity" (dict $key $rules)) }}
+  {{- end }}
+  {{- with $affinity }}
   affinity: {{ toJson . }}
   {{- end }}
   topologySpreadConstraints:
+    {{- range .Values.topologySpreadConstraints }}
+    - {{ merge (deepCopy .) (dict "labelSelector" (dict "matchLabels" (dict "app" $app))) | toJson }}
+    {{- else }}
     - topologyKey: kubernetes.io/hostname
       maxSkew: 1
       whenUnsatisfiable: DoNotSchedule
@@ -59,6 +68,7 @@ spec:
       whenUnsatisfiable: ScheduleAnyway
       labelSelector:
         matchLabels: {app: {{ $app }}}
+    {{- end }}
   {{- if not .isReadOnly }}
   initContainers:
     - {{ include "meshkit.prepareContainer" . | indent 6 | trim }}
@@ -122,6 +132,9 @@ env:
   - {name: MESHKIT_NODE__READ_ONLY, value: "true"}
   - {name: MESHKIT_API__ADVERTISE, value: "{{ $own.apiHost }}:7401"}
   - {name: MESHKIT_RAFT__ADVERTISE, value: "{{ $own.host }}:7501"}
+  {{- end }}
+  {{- range .Values.env }}
+  - {{ toJson . }}
   {{- end }}
 ports:
   - {name: api, containerPort: 7401}

@@ -23,14 +23,20 @@ spec:
     matchLabels: {app: {{ $name }}-backup}
   template:
     metadata:
-      labels: {app: {{ $name }}-backup}
+      labels: {{ include "meshkit.podLabels" (list . (print $name "-backup")) }}
+      {{- with .Values.backup.podAnnotations }}
+      annotations:
+        {{- range $key, $value := . }}
+        {{ $key }}: {{ quote $value }}
+        {{- end }}
+      {{- end }}
     spec:
       serviceAccountName: {{ $name }}-backup
       automountServiceAccountToken: false
       {{- include "meshkit.podSettings" . | nindent 6 }}
       containers:
         - name: backup
-          {{- include "meshkit.loopSettings" . | nindent 10 }}
+          {{- include "meshkit.loopSettings" (list . .Values.backup.resources) | nindent 10 }}
           args:
             - kubernetes
             - backup
@@ -39,6 +45,9 @@ spec:
             - --every={{ .Values.backup.every }}
             - --keep={{ int .Values.backup.keep }}
             - --state-dir=/run/meshkit-state
+            - --metrics={{ include "meshkit.anyAddress" . }}:9401
+          ports:
+            - {name: metrics, containerPort: 9401}
           env:
             - {name: MESH_CONTEXT, value: /run/meshkit/context.toml}
             - {name: MESH_TOKEN_FILE, value: /run/meshkit-token/token}

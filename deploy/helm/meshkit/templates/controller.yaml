@@ -1,5 +1,5 @@
 {{- $name := include "meshkit.name" . -}}
-# Renews the certificates, replaces outdated nodes, creates the services' namespaces, and adds and removes read-only nodes.
+# Renews the certificates, replaces outdated nodes, applies the services' namespaces, and adds and removes read-only nodes.
 # It is ready when nothing is left to do, so `helm upgrade --wait` waits for the whole rollout.
 apiVersion: apps/v1
 kind: Deployment
@@ -13,8 +13,11 @@ spec:
     matchLabels: {app: {{ $name }}-controller}
   template:
     metadata:
-      labels: {app: {{ $name }}-controller}
+      labels: {{ include "meshkit.podLabels" (list . (print $name "-controller")) }}
       annotations:
+        {{- range $key, $value := (.Values.controller).podAnnotations }}
+        {{ $key }}: {{ quote $value }}
+        {{- end }}
         meshkit/controller.json: |
           {{- include "meshkit.controllerJson" . | nindent 10 }}
     spec:
@@ -22,7 +25,7 @@ spec:
       {{- include "meshkit.podSettings" . | nindent 6 }}
       containers:
         - name: controller
-          {{- include "meshkit.loopSettings" . | nindent 10 }}
+          {{- include "meshkit.loopSettings" (list . (.Values.controller).resources) | nindent 10 }}
           args: [kubernetes, control, --settings=/etc/meshkit/controller.json, --state-dir=/run/meshkit-state]
           env:
             - {name: MESH_CONTEXT, value: /run/meshkit-state/context.toml}

@@ -28,6 +28,21 @@ spec:
         - {action: replace, targetLabel: node_cluster, replacement: {{ quote .Values.cluster }}}
         - {action: replace, targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name]}
         - {action: labeldrop, regex: namespace|service}
+{{- if .Values.backup.enabled }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
+  {{- include "meshkit.metadata" (list . "-backup" $labels) | nindent 2 }}
+spec:
+  selector:
+    matchLabels: {app: {{ $name }}-backup}
+  podMetricsEndpoints:
+    - port: metrics
+      relabelings:
+        - {action: replace, targetLabel: job, replacement: {{ print .Values.mesh "-backup" | quote }}}
+        - {action: replace, targetLabel: instance, replacement: {{ quote .Values.cluster }}}
+{{- end }}
 {{- end }}
 {{- if .Values.monitoring.rules }}
 {{- $groups := list }}

@@ -5,6 +5,8 @@ metadata:
   {{- include "meshkit.metadata" (list . "") | nindent 2 }}
   annotations:
     meshkit/checksum: {{ include "meshkit.statefulSetSpec" . | sha256sum | quote }}
+    meshkit/chart: {{ quote .Chart.Name }}
+    meshkit/one-voter-per-machine: {{ include "meshkit.oneVoterPerMachine" . | quote }}
 spec:
   {{- include "meshkit.statefulSetSpec" . | nindent 2 | replace "\n  \n" "\n\n" }}
 ---
@@ -38,7 +40,13 @@ apiVersion: v1
 kind: Service
 metadata:
   {{- include "meshkit.metadata" (list . "-api") | nindent 2 }}
+  {{- with (.Values.service).annotations }}
+  annotations: {{ toJson . }}
+  {{- end }}
 spec:
+  {{- with (.Values.service).type }}
+  type: {{ . }}
+  {{- end }}
   selector: {app: {{ $name }}}
   ports:
     - {name: api, port: 7401, appProtocol: https}

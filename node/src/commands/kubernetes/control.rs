@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use api_https::kubernetes::Api;
 
-use super::objects::DataObject;
 use super::progress::{Progress, set_ready};
 use super::rollout::{self, Pod, PodObserver};
 use super::settings::Settings;
@@ -38,6 +37,7 @@ pub async fn run(options: &Options) -> Result<(), Failure> {
         api: Api::in_cluster().map_err(invalid)?,
         state_dir: options.state_dir.clone(),
         observer: PodObserver::default(),
+        placement: Progress::default(),
         nonce: rand::random(),
         is_mesh_configured: false,
     };
@@ -59,6 +59,7 @@ struct Controller {
     api: Api,
     state_dir: PathBuf,
     observer: PodObserver,
+    placement: Progress,
     /// Makes this process's idempotency keys unique.
     nonce: u64,
     /// True once the services' namespaces and the read-only nodes have matched the settings.
@@ -70,6 +71,11 @@ impl Controller {
     async fn reconcile(&mut self) -> Result<(), String> {
         // This also keeps the values of a refused upgrade from reaching the certificates.
         let pods = self.observer.observe(&self.api, &self.settings).await?;
+        self.placement.report(
+            rollout::shared_machine(&pods)
+                .as_deref()
+                .unwrap_or("no two voters share a machine"),
+        );
         let certificates = certificates::maintain(&self.api, &self.settings).await;
         let nodes = self.maintain_nodes(&pods).await;
         let left: Vec<_> = [certificates, nodes].into_iter().filter_map(Result::err).collect();
@@ -83,8 +89,11 @@ impl Controller {
         rollout::advance(&self.api, pods, client.value("ca.crt")).await?;
         // Only current nodes are sure to have this controller's grant.
         if !self.is_mesh_configured {
-            self.write_context(&client)?;
-            self.create_namespaces().await?;
+            // `mesh` finds and trusts the nodes by these files.
+            for name in ["ca.crt", "context.toml"] {
+                self.write(name, client.value(name))?;
+            }
+            self.apply_namespaces().await?;
             read_only::reconcile(&self.settings, self.nonce, MESH_TIMEOUT).await?;
             self.is_mesh_configured = true;
         }
@@ -113,36 +122,38 @@ impl Controller {
         Ok(())
     }
 
-    /// Writes the files with which `mesh` finds and trusts the nodes.
-    fn write_context(&self, client: &DataObject) -> Result<(), String> {
-        for name in ["ca.crt", "context.toml"] {
-            let file = self.state_dir.join(name);
-            files::replace(&file, client.value(name).as_bytes(), Secrecy::Public)
-                .map_err(|error| format!("cannot write {}: {error}", file.display()))?;
-        }
-        Ok(())
+    /// Writes a file for `mesh`, and returns its path.
+    fn write(&self, name: &str, text: &str) -> Result<String, String> {
+        let file = self.state_dir.join(name);
+        files::replace(&file, text.as_bytes(), Secrecy::Public)
+            .map_err(|error| format!("cannot write {}: {error}", file.display()))?;
+        Ok(file.display().to_string())
     }
 
-    /// Creates the missing namespaces. It never changes or deletes one.
-    async fn create_namespaces(&self) -> Result<(), String> {
+    /// Applies the keys that the values name. It keeps all others, and never deletes a namespace.
+    async fn apply_namespaces(&self) -> Result<(), String> {
         if self.settings.namespaces.is_empty() {
             return Ok(());
         }
-        // After a failover, the active region may not know this cluster's tokens.
+        let content = serde_json::json!({ "namespaces": self.settings.namespaces });
+        let file = format!("--file={}", self.write("namespaces.json", &content.to_string())?);
+        // After a failover, the active region may not know this cluster's tokens. So compare here first.
         let cluster = format!("--in-cluster={}", self.settings.cluster);
-        let arguments = ["namespaces", "list", &cluster, "--consistency=local", "--output=name"];
-        let listed = mesh::run(&arguments, MESH_TIMEOUT).await?;
-        for namespace in &self.settings.namespaces {
-            let name = namespace.name.as_str();
-            if listed.lines().any(|line| line.strip_prefix("namespace/") == Some(name)) {
-                continue;
-            }
-            // If the command needs an approval, the key keeps its retries from asking again.
-            let key = format!("--idempotency-key={:x}-{name}", self.nonce);
-            let mut arguments = vec!["namespaces", "create", name, &key, "--reason=values of the Helm chart"];
-            arguments.extend(namespace.flags.iter().map(String::as_str));
-            mesh::run(&arguments, MESH_TIMEOUT).await?;
-            println!("created the namespace {name}");
+        if mesh::run(
+            &["diff", &file, "--keep-omitted", &cluster, "--consistency=local"],
+            MESH_TIMEOUT,
+        )
+        .await
+        .is_err()
+        {
+            let arguments = [
+                "apply",
+                &file,
+                "--keep-omitted",
+                "--yes",
+                "--reason=values of the Helm chart",
+            ];
+            println!("{}", mesh::run(&arguments, MESH_TIMEOUT).await?.trim_end());
         }
         Ok(())
     }

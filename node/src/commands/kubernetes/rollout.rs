@@ -22,14 +22,18 @@ pub struct Pod {
     endpoint: String,
     is_outdated: bool,
     pub is_ready: bool,
-    /// True if the pod and its readiness have not changed for `minReadySeconds`.
+    /// True if the pod exists, but neither its node has started nor its init container runs.
+    is_stuck: bool,
+    /// The name of its Kubernetes node.
+    machine: String,
+    /// True if the pod and its state have not changed for `minReadySeconds`.
     is_steady: bool,
 }
 
-/// Remembers each pod's uid and readiness, and the time at which one of them last changed.
+/// Remembers each pod, and the time at which it last changed.
 #[derive(Default)]
 pub struct PodObserver {
-    changes: BTreeMap<String, (String, bool, Instant)>,
+    changes: BTreeMap<String, (Pod, Instant)>,
 }
 
 impl PodObserver {
@@ -49,13 +53,23 @@ impl PodObserver {
                 pod.is_ready = conditions.any(|found| found["type"] == "Ready" && found["status"] == "True");
                 pod.is_outdated = object["metadata"]["labels"]["controller-revision-hash"] != revision;
                 pod.uid = object["metadata"]["uid"].as_str().unwrap_or_default().to_owned();
+                pod.machine = object["spec"]["nodeName"].as_str().unwrap_or_default().to_owned();
+                let has_started = |list: &str, name: &str| {
+                    let mut containers = object["status"][list].as_array().into_iter().flatten();
+                    containers.any(|found| found["name"] == name && found["started"] == true)
+                };
+                pod.is_stuck =
+                    !has_started("containerStatuses", "node") && !has_started("initContainerStatuses", "prepare");
             }
-            let current = (pod.uid.clone(), pod.is_ready, Instant::now());
+            let current = (pod.clone(), Instant::now());
             let known = self.changes.entry(name.clone()).or_insert_with(|| current.clone());
-            if (&known.0, known.1) != (&pod.uid, pod.is_ready) {
+            // An outdated pod in a crash loop must still become steady.
+            if (&known.0.uid, known.0.is_ready) != (&pod.uid, pod.is_ready)
+                || !pod.is_outdated && known.0.is_stuck != pod.is_stuck
+            {
                 *known = current;
             }
-            let is_steady = known.2.elapsed() >= Duration::from_secs(settings.min_ready_seconds);
+            let is_steady = known.1.elapsed() >= Duration::from_secs(settings.min_ready_seconds);
             pods.push(Pod { name, is_steady, ..pod });
         }
         Ok(pods)
@@ -85,6 +99,13 @@ fn pod_path(api: &Api, name: &str) -> String {
 
 /// Returns the pod to replace now, or `None` if the rollout is complete. The error says why it must wait.
 fn choose(pods: &[Pod]) -> Result<Option<&Pod>, String> {
+    // A node that has started may be unready only for lack of a quorum. One that has not may have a bad template.
+    let is_unproven = |pod: &&Pod| !pod.is_outdated && !pod.is_ready && (pod.is_stuck || !pod.is_steady);
+    if let Some(Pod { name, .. }) = pods.iter().find(is_unproven) {
+        return Err(format!(
+            "waiting for {name} to start. If its log shows a bad value, run `helm rollback`"
+        ));
+    }
     // Unready pods go first: the quorum does not depend on them, and the new template may repair them.
     let outdated = || pods.iter().filter(|pod| pod.is_outdated);
     if let Some(unready) = outdated().find(|pod| !pod.is_ready && pod.is_steady) {
@@ -99,13 +120,26 @@ fn choose(pods: &[Pod]) -> Result<Option<&Pod>, String> {
     }
 }
 
+/// Returns a warning if the loss of one machine would take two voters.
+pub fn shared_machine(pods: &[Pod]) -> Option<String> {
+    let mut seen = BTreeMap::new();
+    pods.iter()
+        .filter(|pod| !pod.machine.is_empty())
+        .find_map(|Pod { name, machine, .. }| {
+            let other = seen.insert(machine, name)?;
+            Some(format!(
+                "warning: the voters {other} and {name} share the machine {machine}. Set `oneVoterPerMachine: true`"
+            ))
+        })
+}
+
 /// Replaces at most one pod. It succeeds only if all pods are current and ready. `bundle` has the nodes' CAs.
 pub async fn advance(api: &Api, pods: &[Pod], bundle: &str) -> Result<(), String> {
     let Some(next) = choose(pods)? else {
         return Ok(());
     };
     // Kubernetes reports the pods of a dead machine as ready for most of a minute, so ask the nodes too.
-    let client = Client::new(Some(bundle.as_bytes()))?;
+    let client = Client::direct(Some(bundle.as_bytes()))?;
     for pod in pods.iter().filter(|pod| next.is_ready || pod.name == next.name) {
         match client.get(&format!("{}/readyz", pod.endpoint)).await {
             Err(error) if pod.is_ready => return Err(format!("waiting for {} to serve: {error}", pod.name)),
@@ -135,6 +169,7 @@ mod tests {
             name: name.to_owned(),
             is_outdated: name.contains("old"),
             is_ready: !name.contains("down"),
+            is_stuck: name.contains("stuck"),
             is_steady: !name.contains("just"),
             ..Pod::default()
         });
@@ -148,6 +183,15 @@ mod tests {
         assert!(chosen(["old", "old", "new, just up"]).is_err());
         assert_eq!(chosen(["new", "new", "new, just up"]), Ok(None));
         assert!(chosen(["new", "new", "new, down"]).is_err());
+    }
+
+    #[test]
+    fn nothing_is_replaced_until_an_updated_pod_has_started() {
+        for updated in ["new, down, stuck", "new, just down"] {
+            assert!(chosen(["old, down", "old, down", updated]).is_err());
+        }
+        let broken = "old, down, stuck";
+        assert_eq!(chosen([broken, broken, "new, down"]), Ok(Some(broken.to_owned())));
     }
 
     #[test]

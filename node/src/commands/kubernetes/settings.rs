@@ -25,8 +25,8 @@ pub struct Settings {
     pub trust: String,
     /// The Kubernetes namespaces that get the clients' ConfigMap.
     pub client_namespaces: Vec<String>,
-    /// The mesh's namespaces that must exist.
-    pub namespaces: Vec<NamespaceSettings>,
+    /// The mesh's namespaces as `mesh apply` takes them.
+    pub namespaces: serde_json::Map<String, serde_json::Value>,
     /// The read-only nodes, if the controller has the right to add and remove them.
     pub read_only: Option<ReadOnlySettings>,
 }
@@ -53,14 +53,6 @@ pub struct CertificateSettings {
     pub identity: String,
     pub hosts: Vec<String>,
     pub days: u32,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct NamespaceSettings {
-    pub name: String,
-    /// The flags of `mesh namespaces create`.
-    pub flags: Vec<String>,
 }
 
 #[derive(Debug, Deserialize)]
