@@ -70,7 +70,7 @@ pub enum Command {
     Export,
     /// Show what `mesh apply` would change; exit code 1 if there is a difference
     Diff(manifest::InputArgs),
-    /// Make the settings, namespaces and cluster descriptors match files
+    /// Make the settings, namespaces and cluster descriptors match files (asks)
     Apply(apply::Args),
     /// Show and compact the retained history and audit trail
     #[command(subcommand)]

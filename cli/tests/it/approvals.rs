@@ -242,14 +242,11 @@ async fn approve_needs_yes_without_a_terminal() {
     assert!(node.asked().is_empty());
 }
 
-/// A change that waits for approval has no operation to wait for yet.
 #[tokio::test]
-async fn waiting_for_a_change_that_waits_for_approval_ends_at_once() {
-    let node = node();
-    let ran = mesh(&node, "peers drain peer-two --yes --wait").await;
-    assert_eq!(ran.exit, 0, "{}", ran.err);
-    assert!(ran.out.contains("waits for approval"), "{}", ran.out);
-    assert_eq!(node.asked().len(), 1, "it is not asked again");
+async fn waiting_for_a_change_that_is_not_approved_times_out() {
+    let ran = mesh(&node(), "peers drain peer-two --yes --wait --timeout 1s").await;
+    assert_eq!(ran.exit, 7, "{}", ran.err);
+    assert!(ran.err.contains("waits for approval"), "{}", ran.err);
 }
 
 #[tokio::test]

@@ -220,7 +220,7 @@ fn reading_commands(command: &clap::Command, line: &str) -> Vec<String> {
     let arguments = match (line, command.get_name()) {
         ("mesh shards get" | "mesh shards history", _) => "orders/1",
         (_, "locate") => "orders key",
-        (_, "diff") => "--from 1",
+        ("mesh shards diff", _) => "--from 1",
         (_, "simulate") => "--namespace orders",
         (_, "can-i") => "--list",
         (_, "get" | "log-level") => "info",

@@ -357,14 +357,16 @@ fn table_lists_every_prompting_command() {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("src/commands");
     let mut found = BTreeSet::new();
     asking(&root, &mut found, &root);
-    let known: BTreeSet<String> = COMMANDS.iter().map(|command| command.file.to_owned()).collect();
-    assert_eq!(found, known);
+    // `apply` asks the questions of other commands; `tests/e2e/cli/apply.rs` tests that it needs consent.
+    let known = COMMANDS.iter().map(|command| command.file).chain(["apply.rs"]);
+    assert_eq!(found, known.map(str::to_owned).collect());
 
     // `plan` and `rollback` store a plan before they ask; `rebalance::flows` tests their prompt.
-    let lines = COMMANDS
-        .iter()
-        .map(|command| command.line)
-        .chain(["shards rebalance plan", "shards rebalance rollback"]);
+    let lines = COMMANDS.iter().map(|command| command.line).chain([
+        "apply",
+        "shards rebalance plan",
+        "shards rebalance rollback",
+    ]);
     let verb = |line: &str| {
         let words = if line.starts_with("shards rebalance") { 3 } else { 2 };
         line.split(' ').take(words).collect::<Vec<_>>().join(" ")
