@@ -139,7 +139,7 @@ fn approval_by_a_second_person_works_over_every_wire() {
 fn by_command_line(mesh: &Mesh) {
     register(mesh, "typed");
     let asked = mesh
-        .mesh_as("operate", ["peers", "drain", "typed", "--yes", "--wait", "-o", "json"])
+        .mesh_as("operate", ["peers", "drain", "typed", "--yes", "-o", "json"])
         .ok()
         .unwrap();
     let taken = asked.json().unwrap();
