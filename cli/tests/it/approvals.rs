@@ -244,9 +244,12 @@ async fn approve_needs_yes_without_a_terminal() {
 
 #[tokio::test]
 async fn waiting_for_a_change_that_is_not_approved_times_out() {
-    let ran = mesh(&node(), "peers drain peer-two --yes --wait --timeout 1s").await;
+    let node = node();
+    let ran = mesh(&node, "peers drain peer-two --yes --wait --timeout 1s").await;
     assert_eq!(ran.exit, 7, "{}", ran.err);
     assert!(ran.err.contains("waits for approval"), "{}", ran.err);
+    let others = node.asked().into_iter().filter(|asked| asked.method != "GetApproval");
+    assert_eq!(others.count(), 1, "it is not asked again");
 }
 
 #[tokio::test]
