@@ -30,8 +30,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("tests/tidy", &[]),
     ("agent", &["api/client"]),
     ("cli", &["agent", "api/https"]),
-    ("fleet", &["node", "api/client"]),
-    ("chaos", &["fleet", "raft", "statemachine", "tests/harness"]),
+    ("tests/fleet", &["node", "api/client"]),
+    ("chaos", &["tests/fleet", "raft", "statemachine", "tests/harness"]),
     // Any crate may use it, but only in tests.
     ("chaos/fuzz", &[]),
     ("chaos/plants", &[]),
