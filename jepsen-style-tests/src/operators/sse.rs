@@ -1,10 +1,13 @@
 //! Server-sent events of one watch, over HTTP/2, as a browser or a script reads them.
 
-use std::{io::BufRead as _, sync::Arc, time::Duration};
+use std::{sync::Arc, time::Duration};
 
 use api_client::{Connect as _, Endpoint, TlsConnect};
-use bytes::{Bytes, BytesMut};
-use harness::Mesh;
+use bytes::Bytes;
+use harness::{
+    Mesh,
+    api::sse::{Event, Parser},
+};
 use http_body_util::{BodyExt as _, Empty};
 use hyper::{body::Incoming, client::conn::http2, client::conn::http2::SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo};
@@ -50,14 +53,9 @@ impl Source {
 /// A stream of events that is open.
 pub struct Events {
     body: Incoming,
-    buffer: BytesMut,
+    parser: Parser,
     /// Dropping this ends the stream.
     _send: SendRequest<Empty<Bytes>>,
-}
-
-/// One event, as it arrived.
-pub struct Event {
-    text: Bytes,
 }
 
 impl Events {
@@ -93,7 +91,7 @@ impl Events {
             }
             Ok(Self {
                 body: response.into_body(),
-                buffer: BytesMut::new(),
+                parser: Parser::default(),
                 _send: send,
             })
         };
@@ -109,14 +107,13 @@ impl Events {
     /// The stream ended or timed out.
     pub async fn next(&mut self) -> Result<Event, String> {
         loop {
-            if let Some(end) = end_of_event(&self.buffer) {
-                let text = self.buffer.split_to(end).freeze();
-                return Ok(Event { text });
+            if let Some(event) = self.parser.next() {
+                return Ok(event);
             }
             match tokio::time::timeout(IDLE_TIMEOUT, self.body.frame()).await {
                 Ok(Some(Ok(frame))) => {
                     if let Ok(data) = frame.into_data() {
-                        self.buffer.extend_from_slice(&data);
+                        self.parser.push(&data);
                     }
                 }
                 Ok(Some(Err(error))) => return Err(error.to_string()),
@@ -124,82 +121,5 @@ impl Events {
                 Err(_) => return Err("timed out waiting for an event".to_owned()),
             }
         }
-    }
-}
-
-/// Returns the offset after the empty line that ends an event. Scans line by line, because lines are long.
-fn end_of_event(arrived: &[u8]) -> Option<usize> {
-    let mut rest = arrived;
-    loop {
-        let line = rest.skip_until(b'\n').ok()?;
-        let at = arrived.len() - rest.len();
-        if line <= 1 {
-            return (line == 1 && arrived.get(at - 1) == Some(&b'\n')).then_some(at);
-        }
-    }
-}
-
-impl Event {
-    /// Returns the raw event.
-    pub fn bytes(&self) -> &[u8] {
-        &self.text
-    }
-
-    fn field(&self, name: &str) -> &str {
-        let text = std::str::from_utf8(&self.text).unwrap_or_default();
-        let found = text.lines().find_map(|line| line.strip_prefix(name));
-        found.unwrap_or_default()
-    }
-
-    /// `begun`, `unit`, `progress`, `error`.
-    pub fn name(&self) -> &str {
-        self.field("event: ")
-    }
-
-    /// Returns the token for resuming after this event.
-    pub fn id(&self) -> &str {
-        self.field("id: ")
-    }
-
-    /// The message in JSON.
-    pub fn data(&self) -> &str {
-        self.field("data: ")
-    }
-
-    /// Returns the event's revision, which is the message's last field.
-    pub fn revision(&self) -> Option<u64> {
-        let (_, behind) = self.data().rsplit_once("\"revision\":")?;
-        let digits = behind.trim_end_matches('}');
-        digits.trim().parse().ok()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn an_event_ends_with_an_empty_line() {
-        for (arrived, end) in [
-            ("", None),
-            ("a", None),
-            ("a: b\n", None),
-            ("a: b\n\n", Some(6)),
-            ("a\nb\n\nc\n\n", Some(5)),
-        ] {
-            assert_eq!(end_of_event(arrived.as_bytes()), end, "{arrived:?}");
-        }
-    }
-
-    #[test]
-    fn event_fields_are_parsed() {
-        let text = "event: unit\nid: abc\ndata: {\"unit\":{\"revision\":3},\"token\":\"abc\",\"revision\":17}\n\n";
-        let event = Event { text: text.into() };
-        assert_eq!((event.name(), event.id(), event.revision()), ("unit", "abc", Some(17)));
-        assert!(event.data().starts_with("{\"unit\""));
-        let event = Event {
-            text: "event: error\ndata: {\"code\":\"unavailable\"}\n\n".into(),
-        };
-        assert_eq!((event.name(), event.id(), event.revision()), ("error", "", None));
     }
 }

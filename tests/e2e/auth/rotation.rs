@@ -20,6 +20,7 @@ use harness::{
         metrics::{certificate_expiries, counted},
         nodes::{agreed, follower, leader},
         records::{peer_request, registration, unique},
+        sse,
         wire::{Caller, Reply, Tls, Wire},
     },
     operator::{rotation::play_rotation, runbooks::steps_of},
@@ -139,10 +140,9 @@ fn check_ended_and_resumes(mesh: &Mesh, wire: Wire, ended: &Reply, identity: &Id
     let problem = match wire.is_rest() {
         false => ended.json.clone(),
         true => {
-            let last = ended.text.rsplit("event: error\n").next().unwrap();
-            let data = last.lines().find_map(|line| line.strip_prefix("data: "));
-            let data = data.unwrap_or_else(|| panic!("{wire:?}: the stream ended without an error event: {ended:?}"));
-            serde_json::from_str(data).unwrap()
+            let error = sse::events(&ended.text).filter(|event| event.name() == "error").last();
+            let error = error.unwrap_or_else(|| panic!("{wire:?}: the stream ended without an error event: {ended:?}"));
+            serde_json::from_str(error.data()).unwrap()
         }
     };
     assert_eq!(problem["code"], "credential_expired", "{wire:?}: {ended:?}");

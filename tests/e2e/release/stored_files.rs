@@ -19,6 +19,7 @@ use harness::{
         audit::verify_audit,
         clients::{caller, client},
         nodes::agreed,
+        sse,
         wire::{Caller, Wire},
     },
     free_addresses, wait_until,
@@ -159,12 +160,9 @@ fn watched(at: &Caller, path: &str, count: usize) -> Vec<Value> {
             .with("accept", "text/event-stream");
         let reply = at.get(path);
         let mut events = Vec::new();
-        for event in reply.text.split("\n\n") {
-            let field = |name: &str| event.lines().find_map(|line| line.strip_prefix(name)).map(str::trim);
-            if let (Some(name @ ("unit" | "record")), Some(data)) = (field("event:"), field("data:")) {
-                let data: Value = serde_json::from_str(data).unwrap();
-                events.push(serde_json::json!([name, data]));
-            }
+        for event in sse::events(&reply.text).filter(|event| matches!(event.name(), "unit" | "record")) {
+            let data: Value = serde_json::from_str(event.data()).unwrap();
+            events.push(serde_json::json!([event.name(), data]));
         }
         if events.len() >= count {
             return events;

@@ -10,5 +10,6 @@ pub mod metrics;
 pub mod nodes;
 pub mod purging;
 pub mod records;
+pub mod sse;
 pub mod watchers;
 pub mod wire;

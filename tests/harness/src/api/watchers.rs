@@ -9,7 +9,7 @@ use std::{
     time::Duration,
 };
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::{BodyExt, Empty};
 use hyper::body::Body;
@@ -22,6 +22,7 @@ use tokio_util::task::AbortOnDropHandle;
 use super::{
     clients::tls,
     history::{History, Record, RecordSet, Unit, WatchEvent},
+    sse,
     wire::{Tls, runtime},
 };
 use crate::{Mesh, SOON, wait_until};
@@ -367,32 +368,28 @@ impl Reading {
             return Err(serde_json::from_slice(&body).map_or(End::Broken, |problem| End::of(&problem)));
         }
         let patience = if self.form == Form::Sse3 { SILENCE } else { PATIENCE };
-        let mut arrived = BytesMut::new();
+        let mut parser = sse::Parser::default();
         while let Some(frame) = tokio::time::timeout(patience, response.body_mut().frame())
             .await
             .map_err(broken)?
         {
             if let Ok(data) = frame.map_err(broken)?.into_data() {
-                arrived.extend_from_slice(&data);
+                parser.push(&data);
             }
-            while let Some(end) = arrived.windows(2).position(|two| two == b"\n\n") {
-                let event = arrived.split_to(end + 2);
-                self.event(std::str::from_utf8(&event).unwrap())?;
-            }
+            parser.try_for_each(|event| self.event(&event))?;
         }
         Ok(())
     }
 
-    fn event(&mut self, text: &str) -> Result<(), End> {
-        let field = |name: &str| text.lines().find_map(|line| line.strip_prefix(name));
-        let data: Value = serde_json::from_str(field("data: ").unwrap()).unwrap();
-        let event = field("event: ").unwrap();
+    fn event(&mut self, arrived: &sse::Event) -> Result<(), End> {
+        let data: Value = serde_json::from_str(arrived.data()).unwrap();
+        let event = arrived.name();
         if event == "error" {
             return Err(End::of(&data));
         }
         assert!(data.get(event).is_some(), "an event {event} with {data}");
         let message: v1::WatchMessage = proto::json::from_slice(data.to_string().as_bytes()).unwrap();
-        assert_eq!(message.token, field("id: ").unwrap_or_default(), "{event}");
+        assert_eq!(message.token, arrived.id(), "{event}");
         self.take(message);
         Ok(())
     }
