@@ -2,7 +2,6 @@
 
 use std::{
     fmt::Write as _,
-    net::SocketAddr,
     sync::{
         Arc,
         atomic::{AtomicU64, Ordering},
@@ -10,18 +9,11 @@ use std::{
     time::{Duration, Instant},
 };
 
-use api_quic::config;
 use bytes::Bytes;
+use harness::api::wire::{Tls, read_response, start_h2};
 use http::Request;
-use http_body_util::{BodyExt as _, Empty};
+use http_body_util::Empty;
 use hyper::client::conn::http2;
-use hyper_util::rt::{TokioExecutor, TokioIo};
-use rustls::{
-    ClientConfig, RootCertStore,
-    pki_types::{CertificateDer, ServerName, pem::PemObject},
-};
-use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
 
 use crate::{Error, Result, mesh::Mesh, usage::Usage};
 
@@ -57,8 +49,8 @@ enum Link {
 }
 
 struct Server {
-    tls: Arc<ClientConfig>,
-    address: SocketAddr,
+    tls: Tls,
+    address: String,
     token: String,
     pid: u32,
 }
@@ -129,21 +121,10 @@ fn first_server(mesh: &Mesh) -> Result<Server> {
     let info = mesh.processes().info();
     let node = info.clusters.iter().flat_map(|cluster| &cluster.nodes).next();
     let node = node.ok_or_else(|| Error::Invalid("there is no node".to_owned()))?;
-    let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_file_iter(&info.ca).map_err(|error| invalid("the CA", &error))? {
-        let certificate = certificate.map_err(|error| invalid("the CA", &error))?;
-        roots.add(certificate).map_err(|error| invalid("the CA", &error))?;
-    }
-    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let tls = ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(|error| invalid("TLS", &error))?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
-    let address = node.api.trim_start_matches("https://").parse();
+    let ca = std::fs::read(&info.ca).map_err(|error| invalid("the CA", &error))?;
     Ok(Server {
-        tls: Arc::new(tls),
-        address: address.map_err(|error| invalid("the node's address", &error))?,
+        tls: Tls::new(&ca, None),
+        address: node.api.trim_start_matches("https://").to_owned(),
         token: info.tokens.by_name()["read"].to_owned(),
         pid: node.pid,
     })
@@ -199,30 +180,13 @@ fn request(server: &Server) -> Result<Request<()>> {
 }
 
 async fn open(server: &Server, over_h3: bool) -> Result<Link> {
-    let host = server.address.ip().to_string();
+    let failed = |why: String| invalid(transport_name(over_h3), &why);
     if over_h3 {
-        let failed = |error: api_quic::Error| invalid("QUIC", &error);
-        let config = config::client(&server.tls, &config::Transport::default()).map_err(failed)?;
-        let endpoint = config::client_endpoint(server.address).map_err(|error| invalid("a socket", &error))?;
-        let connecting = endpoint.connect_with(config, server.address, &host);
-        let quic = connecting.map_err(|error| invalid("QUIC", &error))?.await;
-        let quic = quic.map_err(|error| invalid("QUIC", &error))?;
-        return Ok(Link::H3(api_quic::Client::new(quic).await.map_err(failed)?));
+        return Ok(Link::H3(server.tls.connect_h3(&server.address).await.map_err(failed)?));
     }
-    let mut tls = ClientConfig::clone(&server.tls);
-    tls.alpn_protocols = vec![b"h2".to_vec()];
-    let stream = TcpStream::connect(server.address)
-        .await
-        .map_err(|error| invalid("TCP", &error))?;
-    stream.set_nodelay(true).map_err(|error| invalid("TCP", &error))?;
-    let name = ServerName::try_from(host).map_err(|error| invalid("TLS", &error))?;
-    let stream = TlsConnector::from(Arc::new(tls)).connect(name, stream).await;
-    let stream = TokioIo::new(stream.map_err(|error| invalid("TLS", &error))?);
-    let (send, connection) = http2::handshake(TokioExecutor::new(), stream)
-        .await
-        .map_err(|error| invalid("HTTP/2", &error))?;
-    tokio::spawn(connection);
-    Ok(Link::H2(send))
+    let stream = server.tls.connect(&server.address, b"h2").await.map_err(failed)?;
+    stream.get_ref().0.set_nodelay(true)?;
+    Ok(Link::H2(start_h2(stream).await.map_err(failed)?.0))
 }
 
 /// Sends requests without pause. Returns only if one fails.
@@ -231,32 +195,16 @@ async fn run_client(mut link: Link, request: Request<()>, completed: Arc<AtomicU
         let request = request.clone().map(|()| Empty::<Bytes>::new());
         let response = match &mut link {
             Link::H2(send) => match send.send_request(request).await {
-                Ok(response) => {
-                    let status = response.status();
-                    response
-                        .into_body()
-                        .collect()
-                        .await
-                        .map(|_| status)
-                        .map_err(|error| error.to_string())
-                }
+                Ok(response) => read_response(response).await,
                 Err(error) => Err(error.to_string()),
             },
             Link::H3(client) => match client.send(request).await {
-                Ok(response) => {
-                    let status = response.status();
-                    response
-                        .into_body()
-                        .collect()
-                        .await
-                        .map(|_| status)
-                        .map_err(|error| error.to_string())
-                }
+                Ok(response) => read_response(response).await,
                 Err(error) => Err(error.to_string()),
             },
         };
-        match response {
-            Ok(status) if status.is_success() => completed.fetch_add(1, Ordering::Relaxed),
+        match response.map(|response| response.status) {
+            Ok(200..300) => completed.fetch_add(1, Ordering::Relaxed),
             Ok(status) => return Error::Invalid(format!("a request returned {status}")),
             Err(why) => return Error::Invalid(format!("a request failed: {why}")),
         };

@@ -2,71 +2,27 @@
 
 use std::{fs, path::Path};
 
-use bytes::Bytes;
 use harness::{
     Mesh, Options, SOON,
     api::{
-        clients::tls,
-        wire::{Caller, Wire, runtime},
+        clients::{tls, wait},
+        wire::{Caller, Connection, Wire, runtime},
     },
     wait_until,
 };
 use http::Request;
-use http_body_util::{BodyExt, Empty};
-use hyper::client::conn::{http1, http2};
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use http_body_util::Full;
 use rustix::process::Signal;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-/// A connection that is opened once. The test fails if it is lost.
-enum OpenConnection {
-    H1(http1::SendRequest<Empty<Bytes>>),
-    H2(http2::SendRequest<Empty<Bytes>>),
-}
-
-impl OpenConnection {
-    fn open(at: &Caller) -> Self {
-        runtime().block_on(async {
-            if at.wire == Wire::H1 {
-                let stream = at.tls.connect(&at.address, b"http/1.1").await.unwrap();
-                let (send, connection) = http1::handshake(TokioIo::new(stream)).await.unwrap();
-                tokio::spawn(connection);
-                Self::H1(send)
-            } else {
-                let stream = at.tls.connect(&at.address, b"h2").await.unwrap();
-                let (send, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(stream))
-                    .await
-                    .unwrap();
-                tokio::spawn(connection);
-                Self::H2(send)
-            }
-        })
-    }
-
-    /// Returns the HTTP status of a read with a bearer token.
-    fn status(&mut self, address: &str, token: &str) -> u16 {
-        let path = "/meshkit/peers";
-        let request = |uri: String| {
-            Request::get(uri)
-                .header("host", address)
-                .header("authorization", format!("Bearer {token}"))
-                .body(Empty::new())
-                .unwrap()
-        };
-        runtime().block_on(async {
-            let answer = match self {
-                Self::H1(send) => {
-                    send.ready().await.expect("the connection is dropped");
-                    send.send_request(request(path.to_owned())).await
-                }
-                Self::H2(send) => send.send_request(request(format!("https://{address}{path}"))).await,
-            };
-            let answer = answer.expect("the connection is dropped");
-            let status = answer.status().as_u16();
-            answer.into_body().collect().await.expect("an answer to its end");
-            status
-        })
-    }
+/// Returns the HTTP status of a read with a bearer token. The test fails if the connection is lost.
+fn status(connection: &mut Connection, address: &str, token: &str) -> u16 {
+    let request = Request::get(format!("https://{address}/meshkit/peers"))
+        .header("host", address)
+        .header("authorization", format!("Bearer {token}"));
+    assert!(wait(connection.is_good()), "the connection is dropped");
+    let response = wait(connection.send(request.body(Full::default()).unwrap()));
+    response.expect("the connection is dropped").status
 }
 
 #[test]
@@ -80,13 +36,11 @@ fn keys_and_log_level_are_reloaded_without_dropping_a_connection() {
     let address = node.api.strip_prefix("https://").unwrap().to_owned();
     let old = mesh.info().tokens.read.clone();
     let (key, new) = second_issuer(&mesh);
-    let mut held: Vec<OpenConnection> = [Wire::H1, Wire::H2]
-        .map(|wire| OpenConnection::open(&Caller::new(&node.api, wire, tls(&mesh))))
-        .into();
+    let mut held = [Wire::H1, Wire::H2].map(|wire| wait(Caller::new(&node.api, wire, tls(&mesh)).connect()).unwrap());
     let mut seen = |old_status: u16, new_status: u16| {
         for held in &mut held {
             assert_eq!(
-                (held.status(&address, &old), held.status(&address, &new)),
+                (status(held, &address, &old), status(held, &address, &new)),
                 (old_status, new_status)
             );
         }

@@ -21,7 +21,7 @@ use harness::{
         metrics::{counted, forwarded_requests},
         nodes::{follower, leader},
         records::{registration, unique},
-        wire::{Caller, Reply, Wire, runtime},
+        wire::{Caller, Reply, Wire, runtime, start_h2},
     },
     operator::restarts::{start_again, stop_before_leader_responds},
     presets::pausable_leader,
@@ -29,8 +29,6 @@ use harness::{
 };
 use http::Request;
 use http_body_util::Full;
-use hyper::client::conn::http2;
-use hyper_util::rt::{TokioExecutor, TokioIo};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::json;
 
@@ -128,10 +126,7 @@ fn first_http2_request_is_served_or_cleanly_refused_while_node_stops() {
     mesh.signal(1, Signal::TERM).unwrap();
     wait_until(SOON, "the port to be closed", || TcpStream::connect(to).is_err()).unwrap();
     let answer = runtime().block_on(async {
-        let (mut send, connection) = http2::handshake(TokioExecutor::new(), TokioIo::new(first))
-            .await
-            .unwrap();
-        tokio::spawn(connection);
+        let (mut send, _) = start_h2(first).await.unwrap();
         let request = Request::get("https://localhost/livez").body(Full::<Bytes>::default());
         send.send_request(request.unwrap()).await
     });

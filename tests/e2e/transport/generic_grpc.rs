@@ -14,13 +14,12 @@ use harness::{
     api::{
         clients::{caller, tls},
         records::{register, unique},
-        wire::{Caller, RawResponse, Wire, runtime},
+        wire::{Caller, RawResponse, Wire, runtime, start_h2},
     },
     wait_until,
 };
 use http::{Request, StatusCode};
 use hyper::body::Frame;
-use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, ReflectMessage, prost_types::FileDescriptorProto};
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse, health_check_response::ServingStatus};
@@ -232,9 +231,7 @@ impl hyper::body::Body for Withheld {
 /// Starts a health check and never sends its body. Returns the response's status.
 async fn stall(at: Caller) -> Result<StatusCode, String> {
     let stream = at.tls.connect(&at.address, b"h2").await?;
-    let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
-    let (mut send, connection) = handshake.await.map_err(|error| error.to_string())?;
-    tokio::spawn(connection);
+    let (mut send, _) = start_h2(stream).await?;
     let request = Request::post(format!("https://{}{CHECK}", at.address))
         .header("content-type", "application/grpc")
         .header("te", "trailers")

@@ -4,7 +4,6 @@ use bytes::Bytes;
 use http::Request;
 use http_body_util::Full;
 use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
 use meshkit_api_server::Config;
 use proto::v1::{WatchShardsRequest, watch_service_client::WatchServiceClient};
 use serde_json::{Value, json};
@@ -12,6 +11,7 @@ use serde_json::{Value, json};
 use crate::{
     shards::{hold, populated},
     watches::Events,
+    wire::start_h1,
     world::{ADMIN, OBSERVE, READ, TestResponse, World},
 };
 
@@ -49,10 +49,7 @@ struct Connection(http1::SendRequest<Full<Bytes>>);
 
 impl Connection {
     async fn open(world: &World) -> Self {
-        let stream = TokioIo::new(world.connect(1, None).await);
-        let (sender, connection) = http1::handshake(stream).await.unwrap();
-        tokio::spawn(connection);
-        Self(sender)
+        Self(start_h1(world.connect(1, None).await).await.0)
     }
 
     async fn list_peers(&mut self, token: &str) -> TestResponse {

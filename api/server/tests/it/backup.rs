@@ -3,9 +3,7 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
-use http::Request;
-use http_body_util::{BodyExt, Full};
+use http_body_util::BodyExt;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use meshkit_api_server::Config;
@@ -14,8 +12,8 @@ use serde_json::json;
 use statemachine::backup::{BackupVerifier, Contents, Decoder};
 use tokio::time::Instant;
 
-use crate::revocations::revoke_alice;
 use crate::world::{ADMIN, OBSERVE, OPERATE, World, until};
+use crate::{revocations::revoke_alice, wire::over_h2};
 
 const PATH: &str = "/meshkit/backup";
 const SOON: Duration = Duration::from_secs(20);
@@ -147,10 +145,7 @@ async fn unread(world: &World, headers: &[(&str, &str)]) -> (http::Response<hype
     let connection = Connection(tokio::spawn(async move {
         let _ = connection.await;
     }));
-    let mut request: Request<Full<Bytes>> = world.request(ADMIN, "GET", PATH, None, headers);
-    *request.uri_mut() = format!("https://api{PATH}").parse().unwrap();
-    *request.version_mut() = http::Version::HTTP_2;
-    request.headers_mut().remove("host");
+    let request = over_h2(world.request(ADMIN, "GET", PATH, None, headers));
     let response = send.send_request(request).await.unwrap();
     assert_eq!(response.status(), 200);
     (response, connection)

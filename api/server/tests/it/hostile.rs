@@ -6,8 +6,6 @@ use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use bytes::Bytes;
 use http::Request;
 use http_body_util::Full;
-use hyper::client::conn::http1;
-use hyper_util::rt::TokioIo;
 use meshkit_api_server::{Config, Limits};
 use raft::env::Clock;
 use serde_json::json;
@@ -15,6 +13,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use crate::{
     watches::Events,
+    wire::{over_h2, start_h1, start_h2},
     world::{ADMIN, OBSERVE, OPERATE, READ, TestResponse, World, until},
 };
 
@@ -240,14 +239,8 @@ async fn oversized_heads_and_silent_connections_are_closed() {
     };
     assert_eq!(world.h1(1, None, request(100)).await.status, 200);
     assert_eq!(world.h1(1, None, request(1 << 20)).await.status, 431);
-    let stream = TokioIo::new(world.connect(1, None).await);
-    let executor = hyper_util::rt::TokioExecutor::new();
-    let (mut sender, connection) = hyper::client::conn::http2::handshake(executor, stream).await.unwrap();
-    tokio::spawn(connection);
-    let mut large = request(1 << 20);
-    *large.uri_mut() = "https://api/livez".parse().unwrap();
-    large.headers_mut().remove("host");
-    match sender.send_request(large).await {
+    let (mut sender, _) = start_h2(world.connect(1, None).await).await;
+    match sender.send_request(over_h2(request(1 << 20))).await {
         Ok(response) => assert_eq!(response.status(), 431),
         Err(error) => assert!(error.is_user() || !error.to_string().is_empty()),
     }
@@ -293,9 +286,7 @@ async fn requests_over_the_concurrency_limit_are_rejected() {
     assert!(closed.is_err() || rest.is_empty());
     drop((one, two));
     until("the connections' permits were not released", || async {
-        let stream = TokioIo::new(world.connect(1, None).await);
-        let (mut sender, connection) = http1::handshake(stream).await.unwrap();
-        tokio::spawn(connection);
+        let (mut sender, _) = start_h1(world.connect(1, None).await).await;
         let request = world.request(READ, "GET", "/meshkit/peers", None, &[]);
         let Ok(response) = sender.send_request(request).await else {
             return false;
@@ -495,9 +486,7 @@ async fn routers_leave_connections_for_the_peers() {
         routers.push(Events::of(&world, 1, path).await);
     }
     let watch_as = async |scope| {
-        let stream = TokioIo::new(world.connect(1, None).await);
-        let (mut sender, connection) = http1::handshake(stream).await.unwrap();
-        let connection = tokio::spawn(connection);
+        let (mut sender, connection) = start_h1(world.connect(1, None).await).await;
         let response = sender.send_request(world.request(scope, "GET", path, None, &[])).await;
         (response.unwrap(), sender, connection)
     };

@@ -11,7 +11,10 @@ use meshkit_api_server::{Config, Limits};
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use crate::world::{OPERATE, READ, TestResponse, World, until};
+use crate::{
+    wire::{over_h2, start_h1},
+    world::{OPERATE, READ, TestResponse, World, until},
+};
 
 const CI: Option<&str> = Some("spiffe://m1/client/ci");
 const SOON: Duration = Duration::from_secs(20);
@@ -21,19 +24,8 @@ fn anonymous(verb: &str, path: &str) -> Request<Full<Bytes>> {
     request.body(Full::default()).unwrap()
 }
 
-/// Converts a request to its HTTP/2 form.
-fn over_h2(mut request: Request<Full<Bytes>>) -> Request<Full<Bytes>> {
-    *request.uri_mut() = format!("https://api{}", request.uri()).parse().unwrap();
-    *request.version_mut() = http::Version::HTTP_2;
-    request.headers_mut().remove("host");
-    request
-}
-
 async fn h1(world: &World, uri: Option<&str>) -> http1::SendRequest<Full<Bytes>> {
-    let stream = TokioIo::new(world.connect(1, uri).await);
-    let (sender, connection) = http1::handshake(stream).await.unwrap();
-    tokio::spawn(connection);
-    sender
+    start_h1(world.connect(1, uri).await).await.0
 }
 
 #[tokio::test]
@@ -234,9 +226,7 @@ async fn one_principal_is_limited_to_its_share_of_permits() {
     let (head, _) = world
         .request(OPERATE, "POST", "/meshkit/peers", Some(json!({})), &[])
         .into_parts();
-    let stream = TokioIo::new(world.connect(1, None).await);
-    let (mut sender, connection) = http1::handshake(stream).await.unwrap();
-    tokio::spawn(connection);
+    let (mut sender, _) = start_h1(world.connect(1, None).await).await;
     let held = tokio::spawn(sender.send_request(Request::from_parts(head, body)));
     until("alice's third request is refused", || async {
         world.call(READ, "GET", "/meshkit/peers", None).await.status == 429

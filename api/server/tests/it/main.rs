@@ -38,4 +38,5 @@ mod trail;
 mod watch_load;
 mod watch_refusals;
 mod watches;
+mod wire;
 mod world;

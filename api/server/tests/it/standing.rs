@@ -5,29 +5,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use http::Request;
 use http_body_util::Full;
-use hyper_util::rt::{TokioExecutor, TokioIo};
 use raft::{
     env::{Clock, IdentityStatus, PeerIdentity},
     testing::SystemClock,
 };
 
-use crate::world::{ADMIN, OPERATE, TestResponse, World};
+use crate::{
+    wire::start_h2,
+    world::{ADMIN, OPERATE, TestResponse, World},
+};
 
 const CI: &str = "spiffe://m1/client/ci";
-
-type Sender = hyper::client::conn::http2::SendRequest<Full<Bytes>>;
-
-/// Connects to the first node as `ci`. Also returns a task that finishes when the connection closes.
-async fn open(world: &World) -> (Sender, tokio::task::JoinHandle<()>) {
-    let stream = TokioIo::new(world.connect(1, Some(CI)).await);
-    let (sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), stream)
-        .await
-        .unwrap();
-    let ended = tokio::spawn(async move {
-        connection.await.ok();
-    });
-    (sender, ended)
-}
 
 fn get(path: &str) -> Request<Full<Bytes>> {
     Request::get(format!("https://api{path}"))
@@ -49,7 +37,7 @@ async fn requests_in_flight_finish_before_an_untrusted_connection_is_closed() {
         status: standing,
         ..PeerIdentity::without_certificate(CI)
     });
-    let (mut sender, ended) = open(&world).await;
+    let (mut sender, ended) = start_h2(world.connect(1, Some(CI)).await).await;
     TestResponse::read(sender.send_request(get("/meshkit/peers")).await.unwrap())
         .await
         .expect(200);
@@ -86,7 +74,7 @@ async fn an_expired_certificate_is_refused_on_a_connection_that_was_open() {
         not_after_s: Some(now_s + 2),
         ..PeerIdentity::without_certificate(CI)
     });
-    let (mut sender, _ended) = open(&world).await;
+    let (mut sender, _ended) = start_h2(world.connect(1, Some(CI)).await).await;
     TestResponse::read(sender.send_request(get("/meshkit/peers")).await.unwrap())
         .await
         .expect(200);

@@ -6,7 +6,6 @@ use bytes::{Bytes, BytesMut};
 use http::{Request, Response};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
-use hyper_util::rt::{TokioExecutor, TokioIo};
 use meshkit_api_server::{
     Config, Deadlines, JwtConfig, Limits,
     cursor::{Cursor, Filter},
@@ -15,7 +14,10 @@ use proto::v1::{self, watch_service_client::WatchServiceClient};
 use serde_json::{Value, json};
 use tokio::time::timeout;
 
-use crate::world::{ADMIN, OBSERVE, OPERATE, READ, World};
+use crate::{
+    wire::{over_h2, start_h1, start_h2},
+    world::{ADMIN, OBSERVE, OPERATE, READ, World},
+};
 
 const SOON: Duration = Duration::from_secs(20);
 
@@ -36,17 +38,10 @@ pub struct Events {
 impl Events {
     /// Opens a stream over HTTP/1.1 or 2.
     pub async fn open(world: &World, node: u64, h2: bool, request: Request<Full<Bytes>>) -> Self {
-        let stream = TokioIo::new(world.connect(node, None).await);
+        let stream = world.connect(node, None).await;
         let response = if h2 {
-            let (mut sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), stream)
-                .await
-                .unwrap();
-            tokio::spawn(connection);
-            let path = request.uri().path_and_query().unwrap().as_str().to_owned();
-            let mut request = request;
-            *request.uri_mut() = format!("https://api{path}").parse().unwrap();
-            request.headers_mut().remove("host");
-            let response = sender.send_request(request).await.unwrap();
+            let (mut sender, _) = start_h2(stream).await;
+            let response = sender.send_request(over_h2(request)).await.unwrap();
             // The connection stays open only while its sender exists.
             tokio::spawn(async move {
                 tokio::time::sleep(Duration::from_secs(120)).await;
@@ -54,8 +49,7 @@ impl Events {
             });
             response
         } else {
-            let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.unwrap();
-            tokio::spawn(connection);
+            let (mut sender, _) = start_h1(stream).await;
             sender.send_request(request).await.unwrap()
         };
         Self {

@@ -10,7 +10,7 @@ use base64::{
 use bytes::Bytes;
 use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full};
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::rt::TokioIo;
 use meshkit_api_server::{
     AuthConfig, Authenticator, Binding, Config, JwtConfig, Parts, Server,
     ports::{Alarm, AuthFailure, HeartbeatLease, NodeFacts, Pause, Presence, Refusals},
@@ -35,6 +35,7 @@ use tonic::transport::{Channel, Endpoint};
 use crate::{
     planner::Planner,
     replicator::{RegionDialer, Replicator},
+    wire::{over_h2, start_h1, start_h2},
 };
 
 pub const ADMIN: &str = "mesh.admin";
@@ -481,24 +482,14 @@ impl World {
 
     /// Sends a request over HTTP/1.1 on a connection of its own.
     pub async fn h1(&self, node: u64, uri: Option<&str>, request: Request<Full<Bytes>>) -> TestResponse {
-        let stream = TokioIo::new(self.connect(node, uri).await);
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(stream).await.unwrap();
-        tokio::spawn(connection);
+        let (mut sender, _) = start_h1(self.connect(node, uri).await).await;
         TestResponse::read(sender.send_request(request).await.unwrap()).await
     }
 
     /// Sends a request over HTTP/2 on a connection of its own.
-    pub async fn h2(&self, node: u64, uri: Option<&str>, mut request: Request<Full<Bytes>>) -> TestResponse {
-        let stream = TokioIo::new(self.connect(node, uri).await);
-        let (mut sender, connection) = hyper::client::conn::http2::handshake(TokioExecutor::new(), stream)
-            .await
-            .unwrap();
-        tokio::spawn(connection);
-        *request.version_mut() = http::Version::HTTP_2;
-        let path = request.uri().path_and_query().unwrap().as_str().to_owned();
-        *request.uri_mut() = format!("https://api{path}").parse().unwrap();
-        request.headers_mut().remove(http::header::HOST);
-        TestResponse::read(sender.send_request(request).await.unwrap()).await
+    pub async fn h2(&self, node: u64, uri: Option<&str>, request: Request<Full<Bytes>>) -> TestResponse {
+        let (mut sender, _) = start_h2(self.connect(node, uri).await).await;
+        TestResponse::read(sender.send_request(over_h2(request)).await.unwrap()).await
     }
 
     /// Makes a REST call at a node, as `alice` with a scope.

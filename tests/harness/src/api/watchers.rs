@@ -13,7 +13,6 @@ use bytes::Bytes;
 use http::{Request, Response};
 use http_body_util::{BodyExt, Empty};
 use hyper::body::Body;
-use hyper_util::rt::{TokioExecutor, TokioIo};
 use proto::v1::{self, watch_message::Message, watch_service_client::WatchServiceClient};
 use serde_json::Value;
 use tokio::sync::watch;
@@ -23,7 +22,7 @@ use super::{
     clients::tls,
     history::{History, Record, RecordSet, Unit, WatchEvent},
     sse,
-    wire::{Tls, runtime},
+    wire::{Tls, runtime, start_h1, start_h2},
 };
 use crate::{Mesh, SOON, wait_until};
 
@@ -311,9 +310,8 @@ impl Reading {
             Form::Grpc => self.read_messages(address).await,
             Form::Sse1 => {
                 let stream = self.tls.connect(address, b"http/1.1").await.map_err(broken)?;
-                let handshake = hyper::client::conn::http1::handshake(TokioIo::new(stream));
-                let (mut send, connection) = handshake.await.map_err(broken)?;
-                let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
+                let (mut send, connection) = start_h1(stream).await.map_err(broken)?;
+                let _connection = AbortOnDropHandle::new(connection);
                 let mut request = self.request(address);
                 request.headers_mut().insert("host", address.parse().unwrap());
                 *request.uri_mut() = request.uri().path_and_query().unwrap().as_str().parse().unwrap();
@@ -355,10 +353,7 @@ impl Reading {
         B::Error: std::error::Error + Send + Sync,
     {
         let stream = self.tls.connect(address, b"h2").await.map_err(broken)?;
-        let handshake = hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream));
-        let (send, connection) = handshake.await.map_err(broken)?;
-        // Requests report a failure of the connection.
-        let connection = tokio::spawn(async move { drop(connection.await) });
+        let (send, connection) = start_h2(stream).await.map_err(broken)?;
         Ok((send, AbortOnDropHandle::new(connection)))
     }
 
