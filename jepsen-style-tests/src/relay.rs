@@ -4,12 +4,12 @@
 //! line, and responds to each with the number of bytes that it has delayed so far.
 
 use std::{
-    io::{BufRead as _, BufReader, Write as _},
+    io::Write as _,
     net::{IpAddr, TcpListener, TcpStream},
-    process::{ChildStdin, ChildStdout, Stdio},
+    time::Duration,
 };
 
-use harness::{Network, Relays, Running};
+use harness::{Network, Relays, Scripted};
 use serde::{Deserialize, Serialize};
 
 use crate::{Error, Result};
@@ -30,11 +30,7 @@ pub enum Order {
 
 /// A relay process.
 #[derive(Debug)]
-pub struct Relay {
-    _process: Running,
-    orders: ChildStdin,
-    responses: BufReader<ChildStdout>,
-}
+pub struct Relay(Scripted);
 
 impl Relay {
     /// Starts this program as the relay of a node.
@@ -44,14 +40,10 @@ impl Relay {
     pub fn start(network: &Network, node: u64) -> Result<Self> {
         let mut command = Network::command(node, &std::env::current_exe().map_err(Error::Relay)?);
         command.args(["relay", &node.to_string(), &network.raft(node)]);
-        command.stdin(Stdio::piped()).stdout(Stdio::piped());
-        let mut process = Running::start(command)?;
-        let (orders, responses) = process.pipes()?;
-        Ok(Self {
-            _process: process,
-            orders,
-            responses: BufReader::new(responses),
-        })
+        Ok(Self(Scripted::start_needed(
+            &format!("the relay of node {node}"),
+            command,
+        )?))
     }
 
     /// Has an order carried out. Returns the number of bytes that this relay has delayed so far.
@@ -59,14 +51,9 @@ impl Relay {
     /// # Errors
     /// The process has exited.
     pub fn send(&mut self, order: Order) -> Result<usize> {
-        let mut exchange = || -> std::io::Result<usize> {
-            self.orders
-                .write_all(format!("{}\n", serde_json::to_string(&order)?).as_bytes())?;
-            let mut line = String::new();
-            self.responses.read_line(&mut line)?;
-            Ok(serde_json::from_str(&line)?)
-        };
-        exchange().map_err(Error::Relay)
+        let invalid = |error: serde_json::Error| Error::Relay(error.into());
+        let order = serde_json::to_string(&order).map_err(invalid)?;
+        serde_json::from_str(&self.0.ask(&order, Duration::MAX)?).map_err(invalid)
     }
 }
 

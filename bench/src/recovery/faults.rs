@@ -88,7 +88,7 @@ impl Fault {
             } else {
                 Signal::KILL
             };
-            victim.process.signal(signal)?;
+            victim.process.running.signal(signal)?;
         }
         if self == Self::Restart {
             fleet.add(Some(victims[0].name.clone()))?;
@@ -102,7 +102,7 @@ impl Fault {
         tally.times.push(start.elapsed());
         tally.moves += keys.len().saturating_sub(fleet.keys_of(&victims).len());
         if self == Self::Freeze {
-            victims[0].process.signal(Signal::CONT)?;
+            victims[0].process.running.signal(Signal::CONT)?;
             tally.overlaps += victims[0].count_served(&keys).await;
         }
         drop(victims);
@@ -113,7 +113,7 @@ impl Fault {
     async fn disturb(self, fleet: &mut Fleet<'_>, tally: &mut Tally) -> Result<()> {
         let (owners, stops, leader) = (fleet.owners(), fleet.stops().await?, fleet.leader(None).await?);
         if self == Self::Pause {
-            let peer = &mut fleet.peers[rand::random_range(0..PEERS)].process;
+            let peer = &mut fleet.peers[rand::random_range(0..PEERS)].process.running;
             peer.signal(Signal::STOP)?;
             sleep(PAUSE).await;
             peer.signal(Signal::CONT)?;

@@ -2,14 +2,13 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
-    io::{self, BufRead as _, BufReader},
-    process::{ChildStdin, Stdio},
+    io,
     time::Duration,
 };
 
 use api_client::{CallOptions, Client, Route, Router, methods::GetStatus, shards::shard_of};
 use futures::future::{join_all, try_join_all};
-use harness::{Mesh, Network, Running};
+use harness::{Mesh, Network, Scripted};
 use proto::v1::GetStatusRequest;
 use tokio::{
     net::UdpSocket,
@@ -45,8 +44,7 @@ pub(super) struct Process {
     pub name: String,
     pub slot: u64,
     endpoint: String,
-    pub process: Running,
-    _input: ChildStdin,
+    pub process: Scripted,
 }
 
 impl Process {
@@ -121,20 +119,14 @@ impl<'a> Fleet<'a> {
             .env("MESH_CONTEXT", self.mesh.context("read"))
             .env("MESH_TOKEN", self.mesh.service_token(&self.service)?)
             .env("MESH_PEER_NAME", &name)
-            .env("MESH_RUN_DIR", self.mesh.scratch().join(&self.service))
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped());
-        let mut process = Running::start(command)?;
-        let (input, output) = process.pipes()?;
-        if BufReader::new(output).lines().next().is_none() {
-            return Err(Error::Invalid(format!("peer {name} has exited at its start")));
-        }
+            .env("MESH_RUN_DIR", self.mesh.scratch().join(&self.service));
+        let process = Scripted::start(&format!("peer {name}"), command)?;
+        process.receive(Duration::MAX)?;
         self.peers.push_back(Process {
             name,
             slot,
             endpoint,
             process,
-            _input: input,
         });
         Ok(())
     }
@@ -239,7 +231,7 @@ impl<'a> Fleet<'a> {
         let exits = self
             .peers
             .iter_mut()
-            .map(|peer| Ok(usize::from(peer.process.exit_status()?.is_some())));
+            .map(|peer| Ok(usize::from(peer.process.running.exit_status()?.is_some())));
         exits.sum()
     }
 }

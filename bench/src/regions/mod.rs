@@ -2,7 +2,6 @@
 
 mod cost;
 mod emergency;
-mod fleet;
 mod lag;
 mod meshes;
 mod planned;

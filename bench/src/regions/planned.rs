@@ -3,16 +3,17 @@
 use std::{thread::sleep, time::Instant};
 
 use super::{
-    Options, Report,
-    fleet::Fleet,
-    promote,
+    Options, Report, promote,
     writers::{STEADY_WRITERS, Writers},
 };
-use crate::Result;
+use crate::{Error, Result};
+use harness::{SOON, fleet::Fleet};
 
 pub fn measure(options: &Options, report: &mut Report) -> Result<()> {
     let regions = options.start()?;
-    let fleet = Fleet::start(&regions)?;
+    // The peers know only region 0.
+    let mut fleet = Fleet::start_with(regions.region(0), &regions.context(0, "admin")?, 10, 100, &[]);
+    let first = fleet.order("report", SOON);
     let load = Writers::register(&regions, STEADY_WRITERS)?.start(Some(options.rate));
     let mut commands = Vec::new();
     for number in 1..=usize::from(options.failovers) {
@@ -22,7 +23,13 @@ pub fn measure(options: &Options, report: &mut Report) -> Result<()> {
         commands.push(start.elapsed());
     }
     sleep(options.window());
-    let (writes, (restarts, unserved_ms)) = (load.stop(), fleet.stop()?);
+    let (writes, (last, _)) = (load.stop(), fleet.end());
+    let figures = || {
+        let restarts = last["starts"].as_u64()?.checked_sub(first["starts"].as_u64()?)?;
+        Some((restarts, last["unserved_longest_ms"].as_u64()?))
+    };
+    let (restarts, unserved_ms) =
+        figures().ok_or_else(|| Error::Invalid(format!("cannot read the fleet's report: {last}")))?;
     report.note(
         "planned: failovers, writes",
         format!("{}, {}", commands.len(), writes.acks.len()),

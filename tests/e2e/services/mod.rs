@@ -19,9 +19,9 @@ pub(crate) mod serving;
 use std::{
     fs::{self, File},
     future::IntoFuture as _,
-    io::{BufRead as _, BufReader, Write as _},
     path::{Path, PathBuf},
-    process::{ChildStdin, ChildStdout, Command, Stdio},
+    process::Command,
+    time::Duration,
 };
 
 use api_client::{
@@ -30,7 +30,7 @@ use api_client::{
     peer::Member,
 };
 use harness::{
-    Mesh, Running, SOON, api::clients::wait, operator::rotation::play_rotation, root, third_party::clients, wait_until,
+    Mesh, SOON, Scripted, api::clients::wait, operator::rotation::play_rotation, root, third_party::clients, wait_until,
 };
 
 /// The SDKs, which also name their services. Each service has one member, so that every member owns a shard.
@@ -127,9 +127,7 @@ enum Service {
         warnings: Vec<String>,
     },
     Python {
-        process: Running,
-        input: ChildStdin,
-        output: BufReader<ChildStdout>,
+        process: Scripted,
         log: PathBuf,
     },
 }
@@ -150,16 +148,9 @@ impl Service {
         let log = context.with_extension("log");
         let mut command = python();
         command.arg("api/python/tests/service.py").arg(context).arg(service);
-        command.stdin(Stdio::piped()).stdout(Stdio::piped());
         command.stderr(File::create(&log).unwrap());
-        let mut process = Running::start(command).unwrap();
-        let (input, output) = process.pipes().unwrap();
-        Self::Python {
-            process,
-            input,
-            output: BufReader::new(output),
-            log,
-        }
+        let process = Scripted::start_needed(&format!("the service {service}"), command).unwrap();
+        Self::Python { process, log }
     }
 
     /// Returns the mesh epochs of the member's claim and of the router's confirmed route; 0 for one that is missing.
@@ -173,9 +164,8 @@ impl Service {
                 ];
                 tokens.map(|token| token.map_or(0, |token| token.mesh_epoch))
             }
-            Self::Python { input, output, .. } => {
-                let mut line = String::new();
-                writeln!(input).and_then(|()| output.read_line(&mut line)).ok();
+            Self::Python { process, .. } => {
+                let line = process.ask("", Duration::MAX).unwrap_or_default();
                 let Some((claim, route)) = line.trim().split_once(' ') else {
                     panic!("the Python process has ended:\n{}", self.log());
                 };

@@ -93,7 +93,7 @@ fn member_needs_no_handshake_after_the_leader_is_killed(sdk: &str) {
     let mut services = start(&mesh, sdk, &survivors[..1]);
     let pid = match &services.0[0].1 {
         Service::Rust { .. } => std::process::id(),
-        Service::Python { process, .. } => process.pid(),
+        Service::Python { process, .. } => process.running.pid(),
     };
     let open = |mesh: &Mesh| [0, 1].map(|index| connections(pid, mesh, survivors[index]));
     // A Python router has connections of its own.

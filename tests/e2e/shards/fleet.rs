@@ -3,9 +3,7 @@
 
 use std::{
     collections::BTreeSet,
-    io::{BufRead as _, BufReader, Write as _},
-    process::{ChildStdin, Stdio},
-    sync::mpsc,
+    process::Stdio,
     time::{Duration, Instant},
 };
 
@@ -20,16 +18,14 @@ use harness::{
         metrics::metrics_of,
         nodes::leader,
     },
+    fleet::Fleet,
     free_base_port,
     presets::drains_take,
     wait_for, wait_until,
 };
 use proto::v1::{self, ListShardsRequest, MoveShardRequest};
 use rustix::process::Signal;
-use serde_json::Value;
 
-/// Time limit for a fleet of a few hundred peers to serve, on a busy machine.
-const READY_WITHIN: Duration = Duration::from_secs(120);
 /// Seconds until other peers serve a silent peer's shards. It is suspected after 5 s and declared dead 12 s later, and
 /// then the shards move.
 const DEATH_WITHIN: u64 = 60;
@@ -41,124 +37,6 @@ const UNSERVED_MAX: Duration = Duration::from_secs(36);
 const DRAIN_MAX: Duration = Duration::from_secs(30);
 /// The time in which a returned peer gets its share without a ramp, on a busy machine.
 const FILLED_WITHIN: Duration = Duration::from_secs(60);
-
-/// A running `meshkit-fleet`.
-struct Fleet {
-    running: Running,
-    orders: ChildStdin,
-    answers: mpsc::Receiver<String>,
-}
-
-impl Fleet {
-    fn start(mesh: &Mesh, peers: u32, shards: u32, more: &[&str]) -> Self {
-        let root = mesh.scratch().join("mesh");
-        let mut command = mesh.programs().command("meshkit-fleet");
-        command
-            .args([
-                "--orders",
-                "--unserved-max",
-                "60s",
-                "--ready-within",
-                "110s",
-                "--log",
-                "warn",
-            ])
-            .args([
-                "--mesh",
-                &mesh.info().mesh,
-                "--peers",
-                &peers.to_string(),
-                "--shards",
-                &shards.to_string(),
-            ])
-            .arg("--context")
-            .arg(&mesh.info().context)
-            .arg("--jwt-key")
-            .arg(root.join("jwt.key"))
-            .arg("--die-with-parent")
-            .arg(std::process::id().to_string())
-            .args(more)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .stderr(std::fs::File::create(mesh.scratch().join("fleet.log")).unwrap());
-        let mut running = Running::start(command).unwrap();
-        let (orders, out) = running.pipes().unwrap();
-        let (tell, answers) = mpsc::channel();
-        std::thread::spawn(move || {
-            for line in BufReader::new(out).lines().map_while(Result::ok) {
-                if tell.send(line).is_err() {
-                    return;
-                }
-            }
-        });
-        let fleet = Self {
-            running,
-            orders,
-            answers,
-        };
-        let ready = fleet.answers.recv_timeout(READY_WITHIN);
-        let log = || std::fs::read_to_string(mesh.scratch().join("fleet.log")).unwrap_or_default();
-        assert!(
-            ready.is_ok(),
-            "the fleet did not become ready: {}\n{}",
-            log(),
-            mesh.logs()
-        );
-        fleet
-    }
-
-    fn send(&mut self, order: &str) {
-        writeln!(self.orders, "{order}").unwrap();
-        self.orders.flush().unwrap();
-    }
-
-    fn answer(&self, order: &str, within: Duration) -> Value {
-        let line = self
-            .answers
-            .recv_timeout(within)
-            .unwrap_or_else(|error| panic!("`{order}`: {error}"));
-        serde_json::from_str(&line).unwrap_or_else(|error| panic!("`{order}`: {error} in {line}"))
-    }
-
-    fn order(&mut self, order: &str, within: Duration) -> Value {
-        self.send(order);
-        let answer = self.answer(order, within);
-        assert_eq!(answer["ok"], true, "`{order}`: {answer}");
-        answer
-    }
-
-    /// Waits until every shard is served.
-    fn served(&mut self, seconds: u64) -> Value {
-        self.order(&format!("served {seconds}"), Duration::from_secs(seconds + 10))
-    }
-
-    /// Returns the number of shards that a peer serves.
-    fn serves(&mut self, peer: &str) -> usize {
-        let who = self.order("who", SOON);
-        who["who"]
-            .as_object()
-            .unwrap()
-            .values()
-            .filter(|owner| *owner == peer)
-            .count()
-    }
-
-    /// Ends the fleet. Returns its report, and true if there was no violation.
-    fn end(mut self) -> (Value, bool) {
-        self.send("end");
-        let report = self.answer("end", SOON);
-        let status = self.running.wait(SOON).unwrap();
-        println!("{report}");
-        (report, status.success())
-    }
-
-    fn ends_well(self) -> Value {
-        let (report, held) = self.end();
-        assert!(held, "{report:#}");
-        assert_eq!(report["violations"], 0, "{report:#}");
-        report
-    }
-}
 
 /// Returns the revision of the list and all shards of the namespace.
 async fn listed(client: &Client) -> (u64, Vec<v1::Shard>) {
@@ -389,8 +267,7 @@ fn load_follows_shards_through_a_hand_over_and_the_returned_peer_is_filled() {
         shards_at(9_349) == [0].into() && shards_at(4_674) == [1].into()
     })
     .unwrap();
-    fleet.send("load heavy");
-    let refusal = fleet.answer("load heavy", SOON);
+    let refusal = fleet.ask("load heavy", SOON);
     assert_eq!(
         refusal["error"],
         "cannot simulate load `heavy`: use one of steady, shifting, zipf, hot-peer"

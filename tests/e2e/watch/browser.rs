@@ -3,16 +3,13 @@
 
 use std::{
     collections::BTreeMap,
-    io::{BufRead as _, BufReader, Write as _},
     path::Path,
-    process::{Child, ChildStdin, Command, Stdio},
-    sync::mpsc::{Receiver, channel},
-    thread,
-    time::Instant,
+    process::Command,
+    time::{Duration, Instant},
 };
 
 use harness::{
-    Mesh, Options, SOON,
+    Mesh, Options, SOON, Scripted,
     api::{
         nodes::{admin, follower},
         records::registration,
@@ -23,10 +20,7 @@ use serde_json::{Value, json};
 
 /// The browser page and the events that it reports.
 struct Page {
-    browser: Child,
-    /// Closing this ends the browser.
-    input: Option<ChildStdin>,
-    told: Receiver<Value>,
+    browser: Scripted,
     seen: Vec<Value>,
 }
 
@@ -37,25 +31,13 @@ impl Page {
         let script = root().join("scripts/clients/browser.py");
         let token = mesh.scratch().join("browser.jwt");
         std::fs::write(&token, &mesh.info().tokens.operate).unwrap();
-        let mut browser = Command::new("python3")
+        let mut command = Command::new("python3");
+        command
             .arg(script)
             .arg(&mesh.node(node).unwrap().api)
-            .args([token.as_os_str(), path.as_ref()])
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let lines = BufReader::new(browser.stdout.take().unwrap()).lines();
-        let (tell, told) = channel();
-        thread::spawn(move || {
-            for line in lines.map_while(Result::ok) {
-                let _ = tell.send(serde_json::from_str(&line).unwrap());
-            }
-        });
+            .args([token.as_os_str(), path.as_ref()]);
         Self {
-            input: browser.stdin.take(),
-            browser,
-            told,
+            browser: Scripted::start_needed("the browser", command).unwrap(),
             seen: Vec::new(),
         }
     }
@@ -65,15 +47,15 @@ impl Page {
         let deadline = Instant::now() + 2 * SOON;
         while !self.seen.last().is_some_and(&is_so) {
             let left = deadline.saturating_duration_since(Instant::now());
-            match self.told.recv_timeout(left) {
-                Ok(event) => self.seen.push(event),
+            match self.browser.receive(left) {
+                Ok(line) => self.seen.push(serde_json::from_str(&line).unwrap()),
                 Err(error) => panic!("no {what}: {error}: {:?}", self.seen),
             }
         }
     }
 
     fn open_new_watch(&mut self) {
-        writeln!(self.input.as_mut().unwrap()).unwrap();
+        self.browser.send("").unwrap();
     }
 
     fn until_registered(&mut self, id: &str) {
@@ -84,8 +66,9 @@ impl Page {
 
 impl Drop for Page {
     fn drop(&mut self) {
-        drop(self.input.take());
-        let _ = self.browser.wait();
+        // The script must end Chromium before it exits.
+        self.browser.close_input();
+        let _ = self.browser.running.wait(Duration::MAX);
     }
 }
 

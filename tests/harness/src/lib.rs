@@ -27,6 +27,7 @@
 #[allow(missing_docs, reason = "many fields only repeat those of the API")]
 pub mod api;
 pub mod disks;
+pub mod fleet;
 #[allow(missing_docs, reason = "only tests use these fields and methods")]
 pub mod operator;
 pub mod presets;
@@ -46,6 +47,7 @@ mod process;
 mod programs;
 mod regions;
 mod relays;
+mod scripted;
 mod setup;
 mod usage;
 mod wait;
@@ -63,5 +65,6 @@ pub use programs::{Programs, root};
 pub use regions::{RegionOptions, Regions, Site, Witness};
 pub use relays::Relays;
 pub use rustix::process::Signal;
+pub use scripted::Scripted;
 pub use usage::Usage;
 pub use wait::{SOON, wait_for, wait_until};

@@ -63,9 +63,11 @@ impl Running {
     /// Starts a child that must run until the test signals it, polls its exit or drops it. If it exits earlier, every
     /// wait of this thread panics with its name.
     pub fn start_needed(name: &str, command: Command) -> Result<Self, Error> {
-        let running = Self::start(command)?;
-        watchdog::watch(Pid::from_child(&running.child), name);
-        Ok(running)
+        Self::start(command).inspect(|running| running.watch(name))
+    }
+
+    pub(crate) fn watch(&self, name: &str) {
+        watchdog::watch(Pid::from_child(&self.child), name);
     }
 
     /// Takes the child's piped standard input and output.
