@@ -20,30 +20,7 @@
 //! This crate must not contain tests of real processes (see `jepsen-style-tests`), or faults that need a real operating
 //! system.
 
-pub mod clock;
-pub mod coverage;
-pub mod evidence;
-pub mod history;
-pub mod invariants;
-pub mod majority;
-pub mod network;
-pub mod node;
-pub mod orders;
 pub mod plant;
-pub mod port;
-pub mod random;
-pub mod real_time;
-pub mod regions;
-pub mod report;
-pub mod restored;
-pub mod run;
-pub mod schedule;
-pub mod sdk;
+pub mod scenarios;
 pub mod seeds;
-pub mod services;
-pub mod session;
-mod signer;
-pub mod single;
-mod stepped;
-pub mod topology;
-pub mod workload;
+pub mod world;

@@ -9,12 +9,10 @@ use std::{
 
 use clap::{Parser, Subcommand, ValueEnum};
 use meshkit_chaos::{
-    clock,
     plant::{self, Plant, hunt},
-    real_time, regions, report,
-    run::{self, rebalance},
+    scenarios::{cluster, rebalance, regions, services},
     seeds::{self, campaign},
-    services,
+    world::{clock, real_time, report},
 };
 use tracing_subscriber::{EnvFilter, fmt::format::Writer, fmt::time::FormatTime};
 
@@ -163,7 +161,7 @@ fn main() -> ExitCode {
         chaos_plants::switch_on(plant.name);
     }
     let outcome = match command {
-        Mode::Run { seed, trace, log } => run_seed(run::Options { seed }, trace, log.as_deref()),
+        Mode::Run { seed, trace, log } => run_seed(cluster::Options { seed }, trace, log.as_deref()),
         Mode::Seeds { from, count, jobs } => run_seeds(from, count, jobs, "run"),
         Mode::Rebalance(arguments) => run_rebalance(&arguments),
         Mode::Regions(arguments) => run_regions(&arguments),
@@ -195,9 +193,9 @@ fn prepare(log: Option<&str>) -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-fn run_seed(options: run::Options, trace: bool, log: Option<&str>) -> Outcome {
+fn run_seed(options: cluster::Options, trace: bool, log: Option<&str>) -> Outcome {
     prepare(log)?;
-    let result = run::run(options)?;
+    let result = cluster::run(options)?;
     result.write(&mut io::stdout().lock(), trace)?;
     Ok(exit_code(result.passed(), &result.coverage.gaps))
 }

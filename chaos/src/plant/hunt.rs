@@ -10,7 +10,7 @@ use std::{
 use parking_lot::Mutex;
 
 use super::Plant;
-use crate::{report::violated_invariants, seeds};
+use crate::{seeds, world::report::violated_invariants};
 
 /// The first seed on which invariants caught a bug.
 #[derive(Debug, PartialEq, Eq)]
@@ -144,7 +144,7 @@ pub fn write_table(out: &mut impl Write, rows: &[Row]) -> io::Result<()> {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::{invariants::Findings, report::write_findings};
+    use crate::{scenarios::cluster::invariants::Findings, world::report::write_findings};
 
     const BUG: Plant = Plant::new("run", "bug", "It is wrong.");
 

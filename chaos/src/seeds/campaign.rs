@@ -18,7 +18,11 @@ use clap::ValueEnum;
 use parking_lot::Mutex;
 
 use self::ledger::{Entry, Ledger};
-use crate::{regions, report::flag, seeds, services};
+use crate::{
+    scenarios::{regions, services},
+    seeds,
+    world::report::flag,
+};
 
 /// A scenario of the long run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]

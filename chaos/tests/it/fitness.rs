@@ -10,13 +10,17 @@ use std::{
 
 use api_client::Consistency;
 use meshkit_chaos::{
-    clock,
-    history::{Call, History, Outcome},
-    network::{Links, host},
-    node::Machine,
-    random::rng,
-    sdk::Session,
-    topology::Topology,
+    scenarios::cluster::{
+        network::{Links, host},
+        node::Machine,
+        sdk::Session,
+        topology::Topology,
+    },
+    world::{
+        clock,
+        history::{Call, History, Outcome},
+        random::rng,
+    },
 };
 use parking_lot::Mutex;
 use raft::testing::tamper;

@@ -4,7 +4,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use meshkit_chaos::run::rebalance::{self, Options, Outcome, Step, Transition, checks};
+use meshkit_chaos::scenarios::rebalance::{self, Options, Outcome, Step, Transition, checks};
 use statemachine::record::{MoveStep, PlanState, Record, Shard};
 
 use crate::{chaos, text};

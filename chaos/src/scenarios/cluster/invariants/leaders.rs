@@ -1,0 +1,14 @@
+//! At most one node leads in a term.
+
+use super::Findings;
+use crate::scenarios::cluster::evidence::Evidence;
+
+pub(super) fn check(evidence: &Evidence) -> Findings {
+    let mut findings = Findings::default();
+    for (term, leaders) in &evidence.record.leaders {
+        findings.check(leaders.len() == 1, || {
+            format!("term {term} has the leaders {leaders:?}")
+        });
+    }
+    findings
+}

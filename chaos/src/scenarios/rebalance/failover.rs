@@ -1,0 +1,182 @@
+//! Crashes the leader, or cuts or impairs its links, until another node leads.
+
+use std::{error::Error, fmt, sync::Arc};
+
+use rand::Rng;
+use statemachine::{NodeId, Revision};
+
+use super::Scenario;
+use crate::{
+    scenarios::cluster::{
+        PHASE_TIMEOUT,
+        network::{Party, host},
+    },
+    world::impairment::{Action, faults::LinkFault},
+};
+
+/// The packet loss that ends a leadership.
+const LOSS_PERCENT: u32 = 90;
+
+/// The fault that ends a leadership.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LeaderFault {
+    /// The leader crashes, and its disks lose their unsynced writes.
+    PowerLoss,
+    /// The leader is cut off from the other nodes. It keeps running, and peers still reach it.
+    Partition,
+    /// The leader's links hold or lose messages. With [`LinkFault::Reset`], a reset then discards the held ones.
+    Links(LinkFault),
+}
+
+impl LeaderFault {
+    /// Every fault.
+    pub const ALL: [Self; 5] = [
+        Self::PowerLoss,
+        Self::Partition,
+        Self::Links(LinkFault::Hold),
+        Self::Links(LinkFault::Loss),
+        Self::Links(LinkFault::Reset),
+    ];
+
+    /// Its name in reports.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::PowerLoss => "power-loss",
+            Self::Partition => "partition",
+            Self::Links(fault) => fault.name(),
+        }
+    }
+}
+
+/// One forced change of leader.
+#[derive(Debug, Clone)]
+pub struct Failover {
+    /// The steps that it follows: more than one if they were committed together, or during the previous election.
+    pub revisions: Vec<Revision>,
+    /// The fault.
+    pub fault: LeaderFault,
+    /// The leader that it hit.
+    pub leader: NodeId,
+    /// The node that won a later term while the fault lasted.
+    pub successor: Option<NodeId>,
+    /// The number of writes, messages or connections that it hit.
+    pub lost: u64,
+}
+
+impl Failover {
+    /// Returns true if the fault changed the leader. A fault of the network must also have hit something.
+    #[must_use]
+    pub fn fired(&self) -> bool {
+        self.successor.is_some() && (self.fault == LeaderFault::PowerLoss || self.lost > 0)
+    }
+}
+
+impl fmt::Display for Failover {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { leader, lost, .. } = self;
+        match self.fault {
+            LeaderFault::PowerLoss => write!(f, "power loss of n{leader} lost {lost} writes")?,
+            LeaderFault::Partition => write!(f, "partition of n{leader} lost {lost} sends")?,
+            LeaderFault::Links(fault) => write!(
+                f,
+                "{} on the links of n{leader}: {lost} {}",
+                fault.name(),
+                fault.effect()
+            )?,
+        }
+        match self.successor {
+            Some(node) => write!(f, "; n{node} took over"),
+            None => write!(f, "; no node took over"),
+        }
+    }
+}
+
+impl Scenario {
+    pub(super) fn fail_over(&mut self, leader: NodeId, revisions: Vec<Revision>) -> Result<(), Box<dyn Error>> {
+        let (fault, term) = (self.choose_fault(), self.term_of(leader));
+        let (lost, successor) = match fault {
+            LeaderFault::PowerLoss => {
+                let machine = self.world.machine(leader).ok_or("the leader has no machine")?;
+                self.world.stop(&machine);
+                let lost = self.world.lose_unsynced(&machine);
+                let successor = self.await_successor(leader, term)?;
+                self.world.sim.bounce(host(leader));
+                (lost, successor)
+            }
+            LeaderFault::Partition => {
+                let links = self.world.links_of(leader);
+                self.world.sever(&links);
+                let successor = self.await_successor(leader, term)?;
+                (self.world.heal(&links), successor)
+            }
+            LeaderFault::Links(fault) => self.impair_until_successor(fault, leader, term)?,
+        };
+        let failover = Failover {
+            revisions,
+            fault,
+            leader,
+            successor,
+            lost,
+        };
+        self.world.log_line(failover.to_string());
+        self.failovers.push(failover);
+        Ok(())
+    }
+
+    fn choose_fault(&mut self) -> LeaderFault {
+        match self.options.seed % 3 {
+            0 => LeaderFault::PowerLoss,
+            1 => LeaderFault::Partition,
+            _ => LeaderFault::ALL[self.world.rng.random_range(0..LeaderFault::ALL.len())],
+        }
+    }
+
+    /// Returns the number of messages or connections that were hit, and the successor.
+    fn impair_until_successor(
+        &mut self,
+        fault: LinkFault,
+        leader: NodeId,
+        term: Option<u64>,
+    ) -> Result<(u64, Option<NodeId>), Box<dyn Error>> {
+        let network = Arc::clone(&self.world.links);
+        let impairments = &network.impairments;
+        let links = self.world.links_of(leader).into_iter();
+        let links: Vec<_> = links.map(|(from, to)| (Party::Node(from), Party::Node(to))).collect();
+        let before = fault.hits(impairments);
+        for link in &links {
+            let action = match fault {
+                LinkFault::Hold | LinkFault::Reset => Action::Hold(self.world.sim.elapsed()),
+                LinkFault::Loss => Action::Lose(LOSS_PERCENT, self.world.rng.random()),
+            };
+            impairments.apply(*link, action);
+        }
+        let successor = self.await_successor(leader, term)?;
+        if fault == LinkFault::Reset {
+            links.iter().for_each(|link| impairments.apply(*link, Action::Reset));
+            impairments.apply((Party::Clients, Party::Node(leader)), Action::Reset);
+        }
+        impairments.heal_all();
+        self.tick()?;
+        Ok((fault.hits(impairments) - before, successor))
+    }
+
+    fn await_successor(&mut self, old: NodeId, term: Option<u64>) -> Result<Option<NodeId>, Box<dyn Error>> {
+        let deadline = self.world.sim.elapsed() + PHASE_TIMEOUT;
+        while self.world.sim.elapsed() < deadline {
+            self.tick()?;
+            let successor = self
+                .world
+                .leader()
+                .filter(|node| *node != old && self.term_of(*node) > term);
+            if successor.is_some() {
+                return Ok(successor);
+            }
+        }
+        Ok(None)
+    }
+
+    fn term_of(&self, node: NodeId) -> Option<u64> {
+        Some(self.world.machine(node)?.handle.lock().as_ref()?.status().term)
+    }
+}

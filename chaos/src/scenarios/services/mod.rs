@@ -1,0 +1,109 @@
+//! Simulation of several services: joined peers and routers on the SDK, against whole nodes with production's defaults.
+//!
+//! A seed draws the services and their faults (`plan`). A run starts them (`script`), and has drills for their exit
+//! proofs (`exits`) and for a `sick_leader`. It then injects the faults (`faults`) and `resizes` while the `operator`
+//! acts, and waits for the recovery. The `invariants` judge what peers and routers did (`evidence`).
+
+mod evidence;
+mod exits;
+mod fault_effects;
+mod faults;
+mod invariants;
+mod keys;
+mod link_faults;
+mod listener;
+mod member;
+mod operator;
+mod plan;
+mod resizes;
+mod router;
+mod script;
+mod sick_leader;
+mod verdicts;
+mod workload;
+
+use self::{evidence::Activity, operator::Script, plan::Plan, workload::Services};
+use super::cluster::invariants::Findings;
+use crate::world::{Result, clock, machine::Tuning, outcome::Outcome, random::rng, simulation};
+
+type World = simulation::World<Services>;
+
+/// A run with fewer served requests covers too little.
+const REQUESTS_MIN: usize = 300;
+/// A run in which fewer keys got a new token covers too little.
+const NEW_TOKENS_MIN: usize = 3;
+
+/// Returns the command line of a run, without the seed.
+#[must_use]
+pub fn command(is_elastic: bool) -> &'static str {
+    if is_elastic { "services --elastic" } else { "services" }
+}
+
+/// Runs one seed. If `is_elastic`, some of its namespaces are elastic.
+///
+/// # Errors
+/// The simulation itself failed. Violations are in the outcome.
+pub fn run(seed: u64, is_elastic: bool) -> Result<Outcome> {
+    let plan = Plan::draw(&mut rng(seed, u64::from_be_bytes(*b"services")), is_elastic);
+    let script = Script::draw(&mut rng(seed, u64::from_be_bytes(*b"operator")));
+    let layout = script.layout;
+    let disks = tempfile::tempdir()?;
+    let mut world = World::new(seed, layout, Tuning::default(), || Services::new(&plan, disks))?;
+    let mut drill = Findings::default();
+    let played = world.set_up().and_then(|()| {
+        world.tempt_sentinel()?;
+        world.poison_key()?;
+        world.wait_for_reader()?;
+        world.wait_until_all_served()?;
+        drill = world.sicken_leader()?;
+        world.begin_faults(&plan)?;
+        script.play(&mut world)?;
+        world.end_faults(&plan)?;
+        world.recover()
+    });
+    let progress = world.verdict(&played);
+    world.workload.evidence.elections = world.observer.elections.clone();
+
+    let Services {
+        evidence,
+        requests,
+        reads,
+        ..
+    } = &world.workload;
+    let mut findings = invariants::check(evidence);
+    let model = verdicts::check(&mut rng(seed, u64::from_be_bytes(*b"verdicts")))?;
+    findings.push(("dead-without-lease", model));
+    findings.push(("sick-leader", drill));
+    findings.push(("progress", progress));
+    let new_tokens = evidence.new_tokens() - world.workload.schedule.tokens_before;
+    let waits = evidence.ownership.iter();
+    let waits = waits.filter(|span| span.fact.activity == Activity::Request).count();
+    let counts = [
+        (*requests, REQUESTS_MIN, "requests"),
+        (new_tokens, NEW_TOKENS_MIN, "new tokens"),
+    ];
+    let shortfalls = counts.into_iter().filter(|(count, min, _)| count < min);
+    let recovery = evidence
+        .recovery
+        .as_ref()
+        .map(|recovery| format!("recovery: {recovery}"));
+    let summary = [
+        format!("nodes: {layout}"),
+        format!("services: {plan}"),
+        format!("operator: {script}"),
+        format!("{requests} requests served, {new_tokens} new tokens, {waits} stops that waited for a request"),
+    ];
+    let reads = is_elastic.then(|| format!("{reads} reads served by a reader"));
+    Ok(Outcome {
+        seed,
+        command: command(is_elastic).to_owned(),
+        findings,
+        fired: world.fired.clone(),
+        shortfalls: shortfalls
+            .map(|(count, min, subject)| format!("only {count} {subject}, fewer than {min}"))
+            .collect(),
+        summary: summary.into_iter().chain(reads).chain(recovery).collect(),
+        simulated: clock::now(),
+        record: world.log.take(),
+    })
+}

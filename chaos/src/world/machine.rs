@@ -1,0 +1,278 @@
+//! A machine that runs a node or the witness. Its disks outlive its processes.
+
+use std::{io, sync::Arc, time::Duration};
+
+use futures::{FutureExt, future::BoxFuture};
+use node::{
+    Config, Env, Node,
+    config::{
+        sections::Member,
+        value::{Tables, Texts},
+    },
+};
+use parking_lot::Mutex;
+use raft::{
+    Handle, Threads,
+    engine::{
+        Store,
+        memory::{Disk, Fault},
+    },
+    env::{Clock, Transport},
+    testing::tamper,
+};
+use rand::{Rng, SeedableRng, rngs::StdRng};
+use statemachine::{BatchItem, Entry, MeshId, NodeId, Revision, Unit, cluster::Incarnation, load::Scorers, seed};
+
+use super::{
+    Result,
+    layout::{Host, Layout, Region},
+    network::Network,
+    process::{DriftingClock, Process},
+    signer::SimKeys,
+};
+use crate::scenarios::cluster::{
+    network::MESH,
+    node::{Space, authenticator},
+};
+
+/// The time that a synced write takes. It is longer than a step, so a power loss can fall between any two writes.
+pub(crate) const SYNC: Duration = Duration::from_millis(6);
+
+/// A scenario's deviations from a production node.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Tuning {
+    /// Keeps logs short, so that restarted nodes often need a snapshot.
+    pub has_short_logs: bool,
+}
+
+/// A step of a cluster's seeding.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum SeedStep {
+    Begun,
+    Staged,
+    Finished,
+}
+
+/// The data that a process shares with the world.
+#[derive(Default)]
+pub(crate) struct Instruments {
+    pub handle: Option<Handle>,
+    /// The reason why the process ended by itself.
+    pub failure: Option<String>,
+    /// The seeding steps that the node has applied.
+    pub seed_steps: Vec<SeedStep>,
+    /// If set, the node finds a wrong digest on the replicated unit of this revision.
+    pub wrong_digest_at: Option<Revision>,
+}
+
+impl Instruments {
+    fn before_apply(&mut self, entry: &mut Entry) {
+        match entry {
+            Entry::Seed(seed) => self.seed_steps.push(match seed.step {
+                seed::Step::Begin(_) => SeedStep::Begun,
+                seed::Step::Chunk { .. } => SeedStep::Staged,
+                seed::Step::Finish { .. } => SeedStep::Finished,
+            }),
+            Entry::Batch(batch) => {
+                for item in &mut batch.entries {
+                    let BatchItem::Unit { unit, digest, .. } = item else {
+                        continue;
+                    };
+                    let is_hit = |at: Revision| Unit::decode(unit).is_ok_and(|unit| unit.position.revision == at);
+                    digest.0[0] ^= u8::from(self.wrong_digest_at.is_some_and(is_hit));
+                }
+            }
+            _ => {}
+        }
+    }
+}
+
+pub(crate) struct Machine {
+    pub host: Host,
+    /// The cluster of its node. Until a restore, that is the name of the host's region.
+    pub cluster: &'static str,
+    /// The id of its node. Until a recovery, that is the host's number.
+    pub node: u64,
+    pub clock: Arc<DriftingClock>,
+    pub process: Option<Process>,
+    pub instruments: Arc<Mutex<Instruments>>,
+    pub witness_file: Arc<WitnessFile>,
+    pub log: Disk,
+    pub state: Disk,
+    incarnation: Incarnation,
+    rng: StdRng,
+}
+
+impl Machine {
+    pub fn new(host: Host, clock: Arc<DriftingClock>, mut rng: StdRng) -> Self {
+        let log = Disk::new(Store::Log);
+        log.inject(Fault::Slow, u64::MAX);
+        log.set_delay(SYNC);
+        let (cluster, node) = match host {
+            Host::Node(region, node) => (region.name(), node),
+            _ => ("", 0),
+        };
+        Self {
+            host,
+            cluster,
+            node,
+            clock,
+            process: None,
+            instruments: Arc::default(),
+            witness_file: Arc::default(),
+            log,
+            state: Disk::new(Store::State),
+            incarnation: Incarnation {
+                directory: rng.random(),
+                boots: 0,
+                life: 0,
+            },
+            rng,
+        }
+    }
+
+    pub fn handle(&self) -> Option<Handle> {
+        self.instruments.lock().handle.clone()
+    }
+
+    /// Reads from the node, if it runs.
+    pub fn inspect<T>(&self, read: impl FnOnce(&Handle) -> T) -> Option<T> {
+        let handle = self.handle()?;
+        Some(self.process.as_ref()?.enter(|| read(&handle)))
+    }
+
+    pub fn boot(&mut self, network: &Network, layout: Layout, tuning: Tuning) -> Result {
+        network.power_on(self.host);
+        self.incarnation.boots += 1;
+        self.incarnation.life += 1;
+        let instruments = Arc::clone(&self.instruments);
+        let program = match self.host {
+            Host::Node(..) => {
+                let env = self.environment(network)?;
+                run_node(self.config(layout, tuning), env, Arc::clone(&instruments)).boxed()
+            }
+            Host::Witness => {
+                let env = node::running::witness::Env {
+                    mesh: MeshId::new(MESH)?,
+                    listen: network.listen(self.host, self.host.uri(), self.host.api(), Transport::H2),
+                    clock: self.clock.clone(),
+                    store: self.witness_file.clone(),
+                    attestation: Default::default(),
+                };
+                let serving = node::running::witness::serve(env, std::future::pending());
+                serving.map(|end| format!("{end:?}")).boxed()
+            }
+            Host::Clients(_) | Host::Process(..) | Host::Operator => {
+                return Err(format!("cannot boot {}: it is not a server", self.host).into());
+            }
+        };
+        let process = Process::new(self.rng.random(), self.clock.monotonic())?;
+        process.spawn(program.map(move |failure| instruments.lock().failure = Some(failure)));
+        self.process = Some(process);
+        Ok(())
+    }
+
+    /// Cuts the power. Returns the number of unsynced writes that are lost.
+    pub fn power_off(&mut self, network: &Network) -> usize {
+        let instruments = std::mem::take(&mut *self.instruments.lock());
+        drop((instruments, self.process.take()));
+        network.power_off(self.host);
+        let log = self.log.power_loss_torn(|tail| {
+            let lost = (0..tail.pages()).filter(|_| self.rng.random());
+            lost.for_each(|page| tail.lose_page(page));
+        });
+        let losses = [log, self.state.power_loss(|_| 0)];
+        losses.iter().map(|lost| lost.logged + lost.unlogged).sum()
+    }
+
+    /// Returns its node's configuration, with production's timeouts.
+    pub fn config(&self, layout: Layout, tuning: Tuning) -> Config {
+        let mut config = Config::default();
+        config.node.id = self.node;
+        config.mesh.id = MESH.to_owned();
+        config.mesh.cluster = self.cluster.to_owned();
+        let member = |(id, host): (u64, Host)| Member {
+            id,
+            raft: host.raft(),
+            api: host.api(),
+        };
+        let hosts = self.host.region().into_iter().flat_map(|region| layout.nodes(region));
+        config.mesh.members = Tables((1..).zip(hosts).map(member).collect());
+        (config.raft.advertise, config.api.advertise) = (Some(self.host.raft()), Some(self.host.api()));
+        if tuning.has_short_logs {
+            config.raft.snapshot_entries = 50;
+            config.raft.log_entries_kept = 10;
+            config.raft.log_purge_entries_min = 5;
+        }
+        if self.host.region() != Some(Region::East) {
+            config.replication.follow = Texts(layout.nodes(Region::East).into_iter().map(Host::api).collect());
+        }
+        config
+    }
+
+    fn environment(&mut self, network: &Network) -> Result<Env> {
+        let (host, id) = (self.host, self.node);
+        let uri = format!("spiffe://{MESH}/cluster/{}/node/{id}", self.cluster);
+        let keys = Arc::new(SimKeys {
+            cluster: self.cluster,
+            node: NodeId(id),
+        });
+        Ok(Env {
+            log: self.log.open(),
+            state: self.state.open(),
+            api: network.listen(host, uri.clone(), host.api(), Transport::H2),
+            quic: None,
+            api_runtime: None,
+            raft: network.listen(host, uri.clone(), host.raft(), Transport::Raft),
+            dial: network.dialer(host, uri),
+            clock: self.clock.clone(),
+            rng: Box::new(StdRng::from_rng(&mut self.rng)),
+            threads: Threads::Inline,
+            scorers: Scorers::default(),
+            signer: keys.clone(),
+            keys,
+            auth: Arc::new(authenticator(self.cluster)?),
+            alarms: Arc::new(Vec::new),
+            certificate_expiry: Arc::new(|| None),
+            disk: Arc::new(Space::default()),
+            inspect: None,
+            authorities: Arc::new(Vec::new),
+            audit_log: None,
+            pinned: None,
+            incarnation: self.incarnation,
+            founder: id == 1,
+            link: Default::default(),
+            tail_files: None,
+        })
+    }
+}
+
+/// Runs a node. Returns only if it fails, with the reason.
+async fn run_node(config: Config, env: Env, instruments: Arc<Mutex<Instruments>>) -> String {
+    let node = match Node::start(config, env).await {
+        Ok(node) => node,
+        Err(failure) => return failure.message,
+    };
+    instruments.lock().handle = Some(node.handle().clone());
+    tamper(node.handle(), move |entry| instruments.lock().before_apply(entry));
+    node.handle().fatal().await.to_string()
+}
+
+/// The witness's state file. A power loss during a save leaves the old content.
+#[derive(Default)]
+pub(crate) struct WitnessFile(pub Mutex<Option<Vec<u8>>>);
+
+impl replication::witness::Store for WitnessFile {
+    fn load(&self) -> BoxFuture<'_, io::Result<Option<Vec<u8>>>> {
+        async { Ok(self.0.lock().clone()) }.boxed()
+    }
+
+    fn save(&self, bytes: Vec<u8>) -> BoxFuture<'_, io::Result<()>> {
+        async {
+            tokio::time::sleep(SYNC).await;
+            *self.0.lock() = Some(bytes);
+            Ok(())
+        }
+        .boxed()
+    }
+}

@@ -1,0 +1,109 @@
+//! The two ends of a simulated TCP connection.
+
+use std::{
+    collections::VecDeque,
+    io,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll, Waker},
+    time::Duration,
+};
+
+use bytes::BytesMut;
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+use super::clock;
+
+/// One direction of a connection.
+#[derive(Default)]
+pub(crate) struct Pipe {
+    /// Segments with the time of their sending. `None` ends the stream.
+    in_flight: VecDeque<(Duration, Option<Vec<u8>>)>,
+    received: BytesMut,
+    has_ended: bool,
+    reader: Option<Waker>,
+}
+
+impl Pipe {
+    pub fn is_sending(&self) -> bool {
+        !self.in_flight.is_empty()
+    }
+
+    pub fn has_ended(&self) -> bool {
+        self.has_ended
+    }
+
+    /// Passes the segments that were sent up to this time to the reader.
+    pub fn deliver(&mut self, sent_by: Duration) {
+        let due = self.in_flight.partition_point(|(sent, _)| *sent <= sent_by);
+        for (_, segment) in self.in_flight.drain(..due) {
+            match segment {
+                Some(bytes) => self.received.extend_from_slice(&bytes),
+                None => self.has_ended = true,
+            }
+        }
+        if let Some(reader) = self.reader.take_if(|_| due > 0) {
+            reader.wake();
+        }
+    }
+
+    /// Drops the data in flight, but not the end of the stream.
+    pub fn lose_data(&mut self) {
+        self.in_flight.retain(|(_, segment)| segment.is_none());
+    }
+
+    fn send(&mut self, segment: Option<Vec<u8>>) {
+        self.in_flight.push_back((clock::now(), segment));
+    }
+}
+
+pub(crate) struct Socket {
+    incoming: Arc<Mutex<Pipe>>,
+    pub outgoing: Arc<Mutex<Pipe>>,
+}
+
+impl Socket {
+    pub fn pair() -> [Self; 2] {
+        let (there, back) = (Arc::default(), Arc::default());
+        [(&there, &back), (&back, &there)].map(|(outgoing, incoming)| Self {
+            incoming: Arc::clone(incoming),
+            outgoing: Arc::clone(outgoing),
+        })
+    }
+}
+
+impl Drop for Socket {
+    fn drop(&mut self) {
+        self.outgoing.lock().send(None);
+    }
+}
+
+impl AsyncRead for Socket {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let mut pipe = self.incoming.lock();
+        if pipe.received.is_empty() && !pipe.has_ended {
+            pipe.reader = Some(cx.waker().clone());
+            return Poll::Pending;
+        }
+        let count = pipe.received.len().min(buf.remaining());
+        buf.put_slice(&pipe.received.split_to(count));
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for Socket {
+    fn poll_write(self: Pin<&mut Self>, _: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        self.outgoing.lock().send(Some(buf.to_vec()));
+        Poll::Ready(Ok(buf.len()))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, _: &mut Context<'_>) -> Poll<io::Result<()>> {
+        self.outgoing.lock().send(None);
+        Poll::Ready(Ok(()))
+    }
+}
