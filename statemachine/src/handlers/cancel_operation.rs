@@ -1,8 +1,9 @@
 //! `operations.cancel`
 
 use super::{
-    regions, require_operation, shape_namespace,
-    undrain_peer::{abort_multi_drain, undrain},
+    drains::undrain_peer::{abort_multi_drain, undrain},
+    namespaces::shape_namespace,
+    regions, require_operation,
 };
 use crate::{
     CancelOperation, Effects, Handler, Rejection, Rule, View, check,

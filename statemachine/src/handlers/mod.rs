@@ -1,65 +1,35 @@
-//! Command handlers, one file per command or group of commands. A handler checks a command's rules and computes its
+//! Command handlers, in one folder for each subject. A handler checks a command's rules and computes its
 //! effects. It does not depend on the apply pipeline.
 
-mod advance_drain;
-mod advance_drain_peers;
-mod apply_cluster;
-mod approver;
+mod access;
+mod approvals;
+mod audit;
 mod cancel_operation;
-mod change_nodes;
-mod checkpoint_audit;
-mod compact_history;
-mod cordon_peer;
-mod decide_staged;
-mod demote_cluster;
-mod deregister_peer;
-mod drain_peer;
-mod drain_peers;
+mod drains;
 mod elastic;
-mod expire_drain;
-mod finalize_upgrade;
 mod handler;
-mod hold_shards;
-mod init_mesh;
 mod joining;
-mod limited_change;
-mod move_shards;
+mod mesh;
 mod namespaces;
-mod observe_peers;
-mod patch_peer;
-mod place_copies;
-mod plan_progress;
+mod peers;
 mod plans;
-mod promote_cluster;
-mod record_backup;
-mod record_change;
-mod record_refusals;
 mod regions;
-mod register_peer;
-mod reshape_namespace;
-mod restore_mesh;
-mod revocations;
-mod sessions;
-mod set_config;
-mod set_witness;
-mod shape_namespace;
-pub mod staging;
-mod uncordon_peer;
-mod undrain_peer;
+mod shards;
 
 pub use self::{
-    drain_peer::DEADLINE_MS,
-    drain_peers::SELECTOR_BYTES_MAX as DRAIN_SELECTOR_BYTES_MAX,
+    access::{
+        revocations::{REVOCATIONS_MAX, check_subject, is_same_subject},
+        sessions::{LIMITED_SCOPES_MAX, SESSION_MAX_MS, SESSIONS_MAX, SESSIONS_PER_SUBJECT_MAX},
+    },
+    approvals::staging,
+    audit::record_refusals::REFUSALS_MAX,
+    drains::{drain_peer::DEADLINE_MS, drain_peers::SELECTOR_BYTES_MAX as DRAIN_SELECTOR_BYTES_MAX},
     handler::Handler,
-    move_shards::MOVES_BATCH_MAX,
-    observe_peers::OBSERVED_MAX,
-    place_copies::COPIES_BATCH_MAX,
+    namespaces::shape_namespace::{BATCH_MAX as SHAPE_BATCH_MAX, have_leases_expired},
+    peers::observe_peers::OBSERVED_MAX,
     plans::{PLANS_KEPT, PLANS_PENDING_MAX},
-    record_refusals::REFUSALS_MAX,
     regions::{FAILOVER_DEADLINE_MS, FREEZE_MS},
-    revocations::{REVOCATIONS_MAX, check_subject, is_same_subject},
-    sessions::{LIMITED_SCOPES_MAX, SESSION_MAX_MS, SESSIONS_MAX, SESSIONS_PER_SUBJECT_MAX},
-    shape_namespace::{BATCH_MAX as SHAPE_BATCH_MAX, have_leases_expired},
+    shards::{move_shards::MOVES_BATCH_MAX, place_copies::COPIES_BATCH_MAX},
 };
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -19,7 +19,7 @@ use crate::{
     auth::Proof,
     core::routing::is_failover,
     error::{CODE, UNCHANGED},
-    services::{REBALANCER_LEVEL, join::JOIN_LEVEL},
+    services::{REBALANCER_LEVEL, peers::join::JOIN_LEVEL},
     wire::headers,
 };
 

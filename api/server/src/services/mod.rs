@@ -1,36 +1,22 @@
 //! The services of the contract. Each RPC is implemented once; REST calls the same code.
 
-mod alarms;
 mod approvals;
 mod audit;
 mod auth;
 mod backup;
-mod changes;
 mod cluster;
-mod cluster_trail;
-mod clusters;
 mod config;
-mod effects;
-mod failover;
 mod findings;
 pub(crate) mod grpc;
 mod health;
 mod history_loss;
-pub(crate) mod join;
-mod levels;
-mod members;
 mod namespaces;
-mod node;
 mod operations;
-mod peer_counts;
-mod peers;
+pub(crate) mod peers;
 mod presence;
 mod rebalance;
-mod replication;
-mod revocations;
-mod settings;
+mod regions;
 mod shards;
-mod take_over;
 
 use std::{future::Future, sync::Arc};
 
@@ -59,7 +45,7 @@ pub(crate) struct Api {
     watches: Arc<Hub>,
     /// Cache of encoded shard pages.
     pages: shards::PageCache,
-    peer_counts: peer_counts::PeerCountCache,
+    peer_counts: cluster::peer_counts::PeerCountCache,
     observations: findings::Observations,
     /// Limits concurrent node reports, because each reads the disk.
     reports: Arc<Semaphore>,
@@ -101,11 +87,11 @@ impl Api {
     pub(crate) fn new(core: Arc<Core>, watches: Arc<Hub>) -> Self {
         Self {
             pages: shards::PageCache::new(core.config.limits.kept_pages_bytes_max),
-            peer_counts: peer_counts::PeerCountCache::default(),
+            peer_counts: cluster::peer_counts::PeerCountCache::default(),
             observations: findings::Observations::start(&core),
             core,
             watches,
-            reports: Arc::new(Semaphore::new(node::REPORTS_AT_ONCE)),
+            reports: Arc::new(Semaphore::new(cluster::node::REPORTS_AT_ONCE)),
             simulations: Arc::new(Semaphore::new(SIMULATIONS_AT_ONCE)),
             simulation_quota: Quota::new(SIMULATIONS_PER_PRINCIPAL),
             joins: Buckets::default(),

@@ -13,7 +13,9 @@ use statemachine::{
 };
 use tonic::{Request, Response, Status};
 
-use super::{Api, REBALANCER_LEVEL, ServiceRequest, duration_ms, join::service_id, settings::choice_index};
+use super::{
+    Api, REBALANCER_LEVEL, ServiceRequest, config::settings::choice_index, duration_ms, peers::join::service_id,
+};
 use crate::{
     Error,
     call::Call,

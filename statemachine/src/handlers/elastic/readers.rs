@@ -3,7 +3,7 @@
 use super::{ElasticShard, check_as_planned, require_elastic_shard};
 use crate::{
     Effects, Event, Handler, PeerId, Record, Rejection, SetReaders, View,
-    handlers::{move_shards::why_ineligible, require_peer, with_drain_progress},
+    handlers::{require_peer, shards::move_shards::why_ineligible, with_drain_progress},
     model::rejection::check_range,
     record::{Kind, Shard, ShardStatus},
 };

@@ -2,7 +2,7 @@
 
 use crate::{
     AdvancePlan, Effects, ExpirePlans, Handler, Origin, Rejection, View,
-    handlers::{
+    handlers::shards::{
         move_shards::begin_move,
         plan_progress::{has_ended, start_cooldown},
     },

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use super::{check_none_executes, require_plan};
 use crate::{
     ApprovalId, ApprovePlan, Effects, Event, Handler, RejectPlan, Rejection, Rule, View, check,
-    handlers::approver::{check_another_person, check_not_counted, check_scope},
+    handlers::approvals::approver::{check_another_person, check_not_counted, check_scope},
     rebalance::lifecycle,
     record::{Approvers, Kind, Plan, PlanApproval, PlanEnd, PlanVerb},
 };

@@ -4,7 +4,7 @@ use super::{LEVEL, active_cluster, check_unchanged, clone_topology, put_topology
 use crate::{
     BeginFailover, ClusterId, Effects, Event, FailoverCause, Handler, MeshState, OperationId, PLANNED_TIMELINES_MAX,
     Record, Rejection, Rule, View, check,
-    handlers::{check_quota, drain_peer, require_cluster},
+    handlers::{check_quota, drains::drain_peer, require_cluster},
     protection,
     record::{
         Approvers, ClusterPhase, Failover, FailoverStep, Kind, Meta, Operation, OperationKind, OperationState, Phase,

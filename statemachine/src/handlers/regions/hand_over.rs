@@ -4,7 +4,7 @@ use super::{LEVEL, begin_failover::check_successor, check_unchanged, clone_topol
 use crate::{
     AbortFailover, Effects, Event, FinishFailover, Freeze, HandOver, Handler, OperationId, Origin, Record, Rejection,
     TimelineId, View,
-    handlers::{require_cluster, require_operation, restore_mesh::fork},
+    handlers::{mesh::restore_mesh::fork, require_cluster, require_operation},
     record::{Failover, FailoverStep, Kind, Operation, OperationState, Phase, Topology},
 };
 

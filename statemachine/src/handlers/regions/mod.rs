@@ -1,10 +1,14 @@
-//! Commands of a mesh with several clusters. Each names the state that it was prepared for, so apply refuses the late
-//! proposal of a deposed leader.
+//! Commands for clusters, replication and failover. A failover's commands name the state that they were prepared for, so
+//! apply refuses the late proposal of a deposed leader.
 
+mod apply_cluster;
 mod begin_failover;
+mod demote_cluster;
 mod enroll;
 mod hand_over;
 mod import_tail;
+mod promote_cluster;
+mod set_witness;
 mod take_over;
 mod voters;
 

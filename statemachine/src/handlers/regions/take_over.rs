@@ -10,7 +10,7 @@ use crate::{
     ClusterId, Effects, Epoch, Event, Handler, MeshState, Reclaim, Record, Rejection, Seize, Term, TimelineId, View,
     base::term::FIRST_RESTORED_SLOT,
     check,
-    handlers::{check_quota, require_cluster, restore_mesh::fork},
+    handlers::{check_quota, mesh::restore_mesh::fork, require_cluster},
     record::{Approvers, Cluster, ClusterPhase, EnrolledCluster, Kind, OperationState, Voter, VoterConfig},
 };
 
