@@ -5,7 +5,7 @@ use std::{pin::pin, sync::Arc, task::Poll, time::Duration};
 use futures::poll;
 use parking_lot::Mutex;
 use raft::{Handle, env::Clock};
-use statemachine::{InitMesh, cluster::NodeFacts, load::Scorers};
+use statemachine::{Backoff, InitMesh, cluster::NodeFacts, load::Scorers};
 use tokio::{sync::watch, task::JoinSet};
 use tokio_util::sync::CancellationToken;
 
@@ -30,10 +30,8 @@ use crate::{
     shards::Shards,
 };
 
-/// Minimum time between two passes of a loop.
-const PASS_GAP: Duration = Duration::from_millis(2);
-/// The gap grows to this while the state keeps changing and a loop finds nothing to do.
-const PASS_GAP_MAX: Duration = Duration::from_millis(32);
+/// Minimum time between two passes of a loop. It grows while the state keeps changing and the loop finds nothing to do.
+const PASS_BACKOFF: Backoff = Backoff::from_millis(2, 32);
 /// Retry delay after a failed pass.
 const RETRY_AFTER: Duration = Duration::from_millis(200);
 
@@ -282,7 +280,7 @@ async fn run<C: Controller>(mut controller: C, node: Node, board: StatusBoard, s
     board.update(name, |status| status.running = true);
     let signal = controller.wake_signal().unwrap_or_default();
     let mut views = node.handle.watch_applied();
-    let mut gap = PASS_GAP;
+    let mut gap = PASS_BACKOFF.first;
     loop {
         views.borrow_and_update();
         let is_paused = !controller.runs_while_frozen() && node.handle.view().state().mesh.is_frozen();
@@ -298,11 +296,11 @@ async fn run<C: Controller>(mut controller: C, node: Node, board: StatusBoard, s
             // A pass that never waits has proposed nothing.
             match poll!(&mut pass) {
                 Poll::Ready(result) => {
-                    gap = (gap * 2).min(PASS_GAP_MAX);
+                    gap = PASS_BACKOFF.after(gap);
                     result
                 }
                 Poll::Pending => {
-                    gap = PASS_GAP;
+                    gap = PASS_BACKOFF.first;
                     tokio::select! {
                         () = stop.cancelled() => break,
                         result = pass => result,
@@ -325,12 +323,12 @@ async fn run<C: Controller>(mut controller: C, node: Node, board: StatusBoard, s
         });
         let signalled = async {
             signal.notified().await;
-            tokio::time::sleep(PASS_GAP).await;
+            tokio::time::sleep(PASS_BACKOFF.first).await;
         };
         let woken = async {
             tokio::time::sleep(gap).await;
             if !views.has_changed().unwrap_or(false) {
-                gap = PASS_GAP;
+                gap = PASS_BACKOFF.first;
             }
             // After a failure, state changes do not trigger an earlier retry.
             if failed || views.changed().await.is_err() {

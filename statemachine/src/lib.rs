@@ -21,6 +21,7 @@ mod model;
 mod state;
 mod transfer;
 
+pub use statemachine_rules::backoff::Backoff;
 #[doc(hidden)]
 pub use statemachine_rules::is_planted;
 

@@ -16,6 +16,7 @@ use futures::{
     future::{BoxFuture, Fuse},
 };
 use parking_lot::Mutex;
+use statemachine_rules::backoff::Backoff;
 use tokio::{
     sync::{oneshot, watch},
     time::{Instant, sleep, timeout},
@@ -25,8 +26,7 @@ pub(crate) use self::machine::{ALL, KEYS, Limits, Purpose, SLOW, Scope, Slot, Ve
 use self::machine::{GateId, Grant, Machine, Obstacle, WorkId};
 
 /// The first and the longest pause between two checks of a condition.
-const CHECK_EVERY_MIN: Duration = Duration::from_millis(1);
-const CHECK_EVERY_MAX: Duration = Duration::from_millis(20);
+const CHECK_EVERY: Backoff = Backoff::from_millis(1, 20);
 
 /// The work of this peer's service on the keys of one namespace.
 pub(crate) struct Custody {
@@ -68,13 +68,13 @@ pub(crate) struct Gate {
 
 /// Repeats a check until it returns a value.
 async fn until<T>(mut check: impl FnMut() -> Option<T>) -> T {
-    let mut pause = CHECK_EVERY_MIN;
+    let mut pause = CHECK_EVERY.first;
     loop {
         if let Some(value) = check() {
             return value;
         }
         sleep(pause).await;
-        pause = CHECK_EVERY_MAX.min(2 * pause);
+        pause = CHECK_EVERY.after(pause);
     }
 }
 
@@ -131,7 +131,7 @@ impl Custody {
                     let mut changes = self.changes.subscribe();
                     Refusal::Wait(async move { changes.changed().await.unwrap_or_default() }.boxed())
                 }
-                Obstacle::Token => Refusal::Wait(sleep(CHECK_EVERY_MAX).boxed()),
+                Obstacle::Token => Refusal::Wait(sleep(CHECK_EVERY.max).boxed()),
             })?;
             if let Some((claim, grant)) = claim.as_mut().zip(grant) {
                 (claim.token, claim.shard.shard, claim.range) = (grant.token, grant.shard, grant.range);

@@ -8,6 +8,7 @@ use api_client::{
 };
 use futures::FutureExt as _;
 use parking_lot::Mutex;
+use statemachine_rules::backoff::Backoff;
 use tokio::{
     sync::{Semaphore, watch},
     time::{Instant, timeout},
@@ -26,8 +27,7 @@ use crate::{
 /// A process that fails twice without running for this long is failing, and the mesh tries its shard elsewhere.
 const STABLE_AFTER: Duration = Duration::from_secs(15);
 /// The first and the longest pause before a process that has exited is started again.
-const RESTART_DELAY_MIN: Duration = Duration::from_secs(1);
-const RESTART_DELAY_MAX: Duration = Duration::from_secs(16);
+const RESTART_DELAY: Backoff = Backoff::from_secs(1, 16);
 /// The interval at which a keeper is told the end of the lease.
 const RENEW_EVERY: Duration = Duration::from_millis(100);
 /// A process that takes longer to start lets the next one begin.
@@ -65,7 +65,7 @@ struct Run {
 impl ShardProcess {
     /// Runs the command until `stop` gives its grace. Drops `stop` once the process has exited.
     pub fn spawn(self, mut stop: watch::Receiver<Duration>) {
-        let (mut run, mut delay) = (self.next_run(), RESTART_DELAY_MIN);
+        let (mut run, mut delay) = (self.next_run(), RESTART_DELAY.first);
         tokio::spawn(async move {
             loop {
                 let why = tokio::select! {
@@ -74,10 +74,10 @@ impl ShardProcess {
                     why = self.until_failure(&mut run) => why,
                 };
                 if run.is_stable {
-                    delay = RESTART_DELAY_MIN;
+                    delay = RESTART_DELAY.first;
                 }
                 self.end(std::mem::take(&mut run), Duration::ZERO).await;
-                if delay > RESTART_DELAY_MIN {
+                if delay > RESTART_DELAY.first {
                     self.report(Some(&format!("the command failed again: {why}")));
                 }
                 tracing::warn!(shard = %self.shard, why, ?delay, "the shard's process has ended: starting it again");
@@ -90,7 +90,7 @@ impl ShardProcess {
                         break;
                     }
                 }
-                (run, delay) = (self.next_run(), RESTART_DELAY_MAX.min(2 * delay));
+                (run, delay) = (self.next_run(), RESTART_DELAY.after(delay));
             }
             let (grace, child) = (*stop.borrow(), run.child.clone());
             let mut ended = pin!(self.end(run, grace));

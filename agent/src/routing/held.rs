@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use api_client::Route;
+use statemachine_rules::backoff::Backoff;
 use tokio::{
     sync::SemaphorePermit,
     time::{Instant, timeout, timeout_at},
@@ -13,8 +14,7 @@ use super::{Failure, Relay};
 /// Maximum number of requests that wait for an owner.
 const HELD_MAX: i64 = 10_000;
 /// The first and the longest pause between two attempts. A change of the key's route ends a pause.
-const BACKOFF_MIN: Duration = Duration::from_millis(4);
-const BACKOFF_MAX: Duration = Duration::from_millis(250);
+const BACKOFF: Backoff = Backoff::from_millis(4, 250);
 /// Held requests take turns. All at once, they would overflow the new owner's listen queue.
 pub(super) const TURNS: usize = 100;
 /// A request that takes longer gives its turn to the next one.
@@ -40,7 +40,7 @@ impl<'a> HeldRequest<'a> {
             relay,
             since: Instant::now(),
             deadline: None,
-            backoff: BACKOFF_MIN,
+            backoff: BACKOFF.first,
         };
         if others >= HELD_MAX {
             return Err(Failure::Refused(format!(
@@ -84,8 +84,8 @@ impl<'a> HeldRequest<'a> {
         let turn = async {
             let changed = self.relay.router.route_changed(key.unwrap_or_default(), tried);
             self.backoff = match timeout(pause, changed).await {
-                Ok(()) => BACKOFF_MIN,
-                Err(_) => BACKOFF_MAX.min(2 * self.backoff),
+                Ok(()) => BACKOFF.first,
+                Err(_) => BACKOFF.after(self.backoff),
             };
             self.relay.turns.acquire().await.ok()
         };

@@ -486,15 +486,15 @@ async fn idle_loop_backs_off_under_load_and_reacts_at_once_after_it() {
         fixture.commit(register(n)).await;
         sleep(Duration::from_millis(1)).await;
     }
-    sleep(PASS_GAP_MAX).await;
+    sleep(PASS_BACKOFF.max).await;
     let under_load = passes.lock().clone();
     assert!(under_load.len() < 20, "{} passes", under_load.len());
     assert_eq!(under_load.last().unwrap().1, 201);
 
-    sleep(2 * PASS_GAP_MAX).await;
+    sleep(2 * PASS_BACKOFF.max).await;
     let began = Instant::now();
     fixture.commit(register(201)).await;
-    sleep(PASS_GAP).await;
+    sleep(PASS_BACKOFF.first).await;
     assert!(passes.lock().contains(&(began, 202)));
 }
 

@@ -3,11 +3,10 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
-    time::Duration,
 };
 
 use statemachine::{
-    MeshState, PeerId,
+    Backoff, MeshState, PeerId,
     record::{Health, Record},
 };
 use tokio::time::Instant;
@@ -17,10 +16,8 @@ const BATCH_MAX: usize = 250;
 /// Maximum record bytes per command. Each record counts twice, because history stores it before and after. The limit is
 /// far below a command's maximum, and above twice the largest record, so one record always fits.
 const BATCH_BYTES_MAX: usize = 256 * 1024;
-/// Initial backoff for a peer whose transition was rejected. Doubles with each rejection.
-const PAUSE: Duration = Duration::from_secs(1);
-/// Maximum backoff.
-const PAUSE_MAX: Duration = Duration::from_secs(30);
+/// The backoff for a peer whose transition was rejected. Doubles with each rejection.
+const BACKOFF: Backoff = Backoff::from_secs(1, 30);
 
 /// A peer, its old health and its new health.
 pub(super) type Transition = (PeerId, Health, Health);
@@ -74,9 +71,8 @@ impl RejectionBackoff {
 
     fn back_off(&mut self, peer: &PeerId, now: Instant) {
         let times = self.peers.get(peer).map_or(0, |before| before.rejections);
-        let pause = PAUSE.saturating_mul(1_u32.checked_shl(times).unwrap_or(u32::MAX));
         let pause = Pause {
-            until: now + pause.min(PAUSE_MAX),
+            until: now + BACKOFF.delay(times),
             rejections: times.saturating_add(1),
         };
         self.peers.insert(peer.clone(), pause);
@@ -103,6 +99,8 @@ pub(super) fn record_bytes(mesh: &MeshState, peer: &PeerId) -> usize {
 #[cfg(test)]
 mod tests {
     #![allow(clippy::unwrap_used)]
+
+    use std::time::Duration;
 
     use super::*;
 
@@ -174,14 +172,14 @@ mod tests {
         }
         let expected: Vec<Duration> = [1, 2, 4, 8, 16, 30, 30].map(Duration::from_secs).into();
         assert_eq!(pauses[..7], expected);
-        assert_eq!(pauses.last(), Some(&PAUSE_MAX));
+        assert_eq!(pauses.last(), Some(&BACKOFF.max));
         // Each peer has its own backoff.
         assert_eq!(refused.record_outcome(&alone(2), false, now), 1);
-        assert_eq!(refused.peers[&id(2)].until, now + PAUSE);
+        assert_eq!(refused.peers[&id(2)].until, now + BACKOFF.first);
         assert_eq!(left(&mut refused, now), 2);
         // The backoff resets once the peer has no pending transition.
         refused.filter_transitions(&mut Vec::new(), now);
         refused.record_outcome(&alone(1), false, now);
-        assert_eq!(refused.peers[&id(1)].until, now + PAUSE);
+        assert_eq!(refused.peers[&id(1)].until, now + BACKOFF.first);
     }
 }

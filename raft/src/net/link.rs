@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use statemachine::Backoff;
 use tokio::io::AsyncWriteExt;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
@@ -19,8 +20,7 @@ use crate::net::{Limits, NetError, vouch};
 use crate::runtime::task::{AbortOnDrop, spawn_seeded};
 use crate::types::Endpoint;
 
-const BACKOFF_FIRST: Duration = Duration::from_millis(20);
-const BACKOFF_MAX: Duration = Duration::from_millis(500);
+const BACKOFF: Backoff = Backoff::from_millis(20, 500);
 
 /// Interval between expiry checks of the remote certificate. A single timer would miss wall clock changes.
 const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(10);
@@ -110,12 +110,12 @@ async fn maintain_connection(
     wanted: Arc<Notify>,
     state: watch::Sender<LinkState>,
 ) {
-    let mut backoff = BACKOFF_FIRST;
+    let mut backoff = BACKOFF.first;
     loop {
         wanted.notified().await;
         match dialer.resolve_and_connect(node, &endpoint, lane).await {
             Ok((conn, identity)) => {
-                backoff = BACKOFF_FIRST;
+                backoff = BACKOFF.first;
                 state.send_replace(LinkState::Up(conn.clone()));
                 let why = tokio::select! {
                     biased;
@@ -132,7 +132,7 @@ async fn maintain_connection(
                 tracing::debug!(node, ?lane, %error, "no connection");
                 state.send_replace(LinkState::Down(error));
                 sleep(backoff).await;
-                backoff = (backoff * 2).min(BACKOFF_MAX);
+                backoff = BACKOFF.after(backoff);
             }
         }
     }

@@ -2,8 +2,11 @@
 
 use std::time::Duration;
 
-use statemachine::codec::{self, Format};
 use statemachine::{ApplyOutcome, Batch, BatchItem, ClusterId, Epoch, Role, Stamp, cluster};
+use statemachine::{
+    Backoff,
+    codec::{self, Format},
+};
 use tokio::time::{Instant, sleep};
 
 use super::flow::{self, Credit};
@@ -25,6 +28,7 @@ const FAULTS_MAX: usize = 3;
 const FAULT_PERIOD: Duration = Duration::from_secs(60);
 /// Each seeding within this period doubles the pause before the next one.
 const SEED_PERIOD: Duration = Duration::from_secs(600);
+const SEED_BACKOFF: Backoff = Backoff::from_millis(250, 256_000);
 
 /// Failure of one round.
 #[derive(Debug, thiserror::Error)]
@@ -160,7 +164,7 @@ impl Stream {
         session: &mut Session,
     ) -> Result<(), Interruption> {
         session.seeds.retain(|at| at.elapsed() < SEED_PERIOD);
-        let pause = Duration::from_millis(250) * (1 << session.seeds.len().min(10));
+        let pause = SEED_BACKOFF.delay(u32::try_from(session.seeds.len()).unwrap_or(u32::MAX));
         if cause != SeedCause::Requested && session.seeds.last().is_some_and(|at| at.elapsed() < pause) {
             let failed = self
                 .interruption()

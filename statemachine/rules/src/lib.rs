@@ -2,6 +2,7 @@
 //!
 //! This crate is pure, and holds no state and no encoding.
 
+pub mod backoff;
 pub mod hash;
 pub mod range;
 pub mod selector;

@@ -6,6 +6,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use statemachine_rules::backoff::Backoff;
+
 use super::{move_limits::MoveStart, shard_troubles::ShardTroubles, shards::may_receive};
 use crate::{
     MeshState, PeerId, Revision,
@@ -14,10 +16,8 @@ use crate::{
 
 /// A peer that refuses this many different shards in a row is avoided. With fewer, the shards are the likelier cause.
 const REFUSED_MAX: usize = 3;
-/// The first backoff of a peer, in ms of mesh time. It doubles with each further failure.
-const BACKOFF_MIN_MS: u64 = 5_000;
-/// Maximum backoff, in ms of mesh time.
-const BACKOFF_MAX_MS: u64 = 300_000;
+/// The backoff of a peer, in mesh time. It doubles with each further failure.
+const BACKOFF: Backoff = Backoff::from_secs(5, 300);
 /// A planned move that has not begun after this time never will, in ms.
 const PLANNED_FOR_MS: u64 = 5_000;
 
@@ -25,7 +25,7 @@ const PLANNED_FOR_MS: u64 = 5_000;
 #[derive(Debug, Default, Clone)]
 pub struct MoveBackoff {
     tracked: BTreeMap<ShardId, TrackedMove>,
-    backoffs: BTreeMap<PeerId, Backoff>,
+    backoffs: BTreeMap<PeerId, PeerRefusals>,
     /// The mesh time of the last update.
     updated_ms: u64,
     /// The shards that fail.
@@ -53,7 +53,7 @@ enum MoveProgress {
 
 /// The refusals of a peer since its last successful move.
 #[derive(Debug, Default, Clone)]
-struct Backoff {
+struct PeerRefusals {
     /// At most [`REFUSED_MAX`] shards.
     refused: BTreeSet<ShardId>,
     last_ms: u64,
@@ -62,7 +62,7 @@ struct Backoff {
     until_ms: u64,
 }
 
-impl Backoff {
+impl PeerRefusals {
     /// Returns false if only new plans avoid the peer. They do so after one refusal, because that can fail a whole plan.
     fn is_for_all_moves(&self) -> bool {
         self.refused.len() == REFUSED_MAX
@@ -76,7 +76,7 @@ impl Backoff {
             self.refused.insert(shard);
         }
         if (self.is_for_all_moves() || cause == MoveCause::Balanced) && now_ms >= self.until_ms {
-            self.until_ms = now_ms.saturating_add((BACKOFF_MIN_MS << self.count.min(16)).min(BACKOFF_MAX_MS));
+            self.until_ms = now_ms.saturating_add(BACKOFF.delay_ms(self.count));
             self.count = self.count.saturating_add(1);
         }
     }
@@ -216,7 +216,7 @@ impl MoveBackoff {
 
     /// Returns true if, after its backoff, a peer must complete one trial move before it gets more.
     pub(super) fn needs_trial(&self, peer: &PeerId) -> bool {
-        self.backoffs.get(peer).is_some_and(Backoff::is_for_all_moves)
+        self.backoffs.get(peer).is_some_and(PeerRefusals::is_for_all_moves)
     }
 
     /// Returns the time until the next backoff of a peer ends, in ms, or `None` if none is running.

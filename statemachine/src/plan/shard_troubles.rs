@@ -4,6 +4,8 @@
 
 use std::collections::BTreeMap;
 
+use statemachine_rules::backoff::Backoff;
+
 use super::shards::has_serving_owner;
 use crate::{
     MeshState, PeerId, Revision,
@@ -11,12 +13,13 @@ use crate::{
     record::{MoveStep, Shard, ShardId},
 };
 
-/// The first and the longest wait of a shard that is served meanwhile, in ms. Each failure doubles it.
-const SERVED_WAIT_MS: (u64, u64) = (5_000, 300_000);
+/// The first and the longest wait of a shard that is served meanwhile. Each failure doubles it.
+const SERVED_WAIT: Backoff = Backoff::from_millis(SLOW_START_MS, SERVED_WAIT_MAX_MS);
+const SERVED_WAIT_MAX_MS: u64 = 300_000;
 /// The waits of a shard whose owner is dead.
-const UNSERVED_WAIT_MS: (u64, u64) = (1_000, 15_000);
+const UNSERVED_WAIT: Backoff = Backoff::from_secs(1, 15);
 /// An owner that needs this long to give up a shard that it has not started is still inside `start`, in ms.
-const SLOW_START_MS: u64 = SERVED_WAIT_MS.0;
+const SLOW_START_MS: u64 = 5_000;
 /// A shard's failures are forgotten after this time without one, in ms.
 const KEPT_MS: u64 = 900_000;
 /// A start failure stays listed for this time after its last report, in ms. The next owner has reported by then.
@@ -55,10 +58,6 @@ pub struct Trouble {
     pub peer: PeerId,
     /// The call that failed, with the peer's message; none if the peer crashed.
     pub failure: Option<(ShardCall, String)>,
-}
-
-fn doubled((first_ms, max_ms): (u64, u64), doublings: u32) -> u64 {
-    (first_ms << doublings.min(16)).min(max_ms)
 }
 
 /// Returns the time for which a move has waited for its source to stop.
@@ -171,9 +170,9 @@ impl ShardTroubles {
         self.failures.get(&shard.id).is_some_and(|failures| {
             let is_first = failures.count <= 1 && failures.peer.as_ref().is_some_and(|failed| Some(failed) != to);
             let wait_ms = match has_serving_owner(mesh, shard) {
-                true if failures.is_slow && self.reported(&shard.id) == Some(ShardCall::Start) => SERVED_WAIT_MS.1,
-                true => doubled(SERVED_WAIT_MS, failures.count.saturating_sub(1)),
-                false => doubled(UNSERVED_WAIT_MS, failures.count.saturating_sub(1)),
+                true if failures.is_slow && self.reported(&shard.id) == Some(ShardCall::Start) => SERVED_WAIT_MAX_MS,
+                true => SERVED_WAIT.delay_ms(failures.count.saturating_sub(1)),
+                false => UNSERVED_WAIT.delay_ms(failures.count.saturating_sub(1)),
             };
             !is_first && now_ms < failures.last_ms + wait_ms
         })

@@ -4,6 +4,7 @@
 //! differs between nodes, and apply must never read it.
 
 use imbl::OrdMap;
+use statemachine_rules::backoff::Backoff;
 
 use super::MeshState;
 use crate::{
@@ -13,9 +14,8 @@ use crate::{
 
 /// A crash within this time after a repair counts against the repaired shards, in ms.
 const CRASH_WITHIN_MS: u64 = 5_000;
-/// The first and the longest wait after such a crash, in ms. Each further crash doubles it.
-const WAIT_MIN_MS: u64 = 15_000;
-const WAIT_MAX_MS: u64 = 300_000;
+/// The first and the longest wait after such a crash. Each further crash doubles it.
+const WAIT: Backoff = Backoff::from_secs(15, 300);
 
 /// Each map has at most one entry per shard.
 #[derive(Debug, Default, Clone)]
@@ -101,7 +101,7 @@ impl MeshState {
                 .probations
                 .get(id)
                 .filter(|probation| now_ms <= probation.until_ms)?;
-            let wait_ms = (WAIT_MIN_MS << probation.crashes.min(16)).min(WAIT_MAX_MS);
+            let wait_ms = WAIT.delay_ms(probation.crashes);
             let brake = Period {
                 until_ms: now_ms.saturating_add(wait_ms),
                 crashes: probation.crashes.saturating_add(1),

@@ -7,6 +7,7 @@ extern crate meshkit_statemachine as statemachine;
 
 mod approvals;
 mod avoid;
+mod backoff;
 mod backup;
 mod clusters_and_settings;
 mod control;

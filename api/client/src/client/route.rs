@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use statemachine_rules::backoff::Backoff;
 use tonic::Code;
 
 use crate::{
@@ -15,11 +16,10 @@ use crate::{
 pub(super) const ROUNDS_MAX: u32 = 3;
 /// Number of redirects followed without delay. Later ones back off, because an election is probably running.
 const IMMEDIATE_REDIRECTS: u32 = 2;
-const BACKOFF_FIRST: Duration = Duration::from_millis(50);
-/// Maximum backoff during an election. A higher value delays the first write after a failover.
-const BACKOFF_MAX: Duration = Duration::from_millis(250);
-/// Maximum backoff if the client is throttled.
-const BACKOFF_THROTTLED_MAX: Duration = Duration::from_secs(1);
+/// The backoff during an election. A higher limit delays the first write after a failover.
+const BACKOFF: Backoff = Backoff::from_millis(50, 250);
+/// The backoff if the client is throttled.
+const BACKOFF_THROTTLED: Backoff = Backoff::from_millis(50, 1_000);
 /// Maximum number of attempts that fail with an unexpected status, which suggests a defect and not an outage.
 const UNEXPECTED_MAX: u32 = 4;
 
@@ -143,7 +143,7 @@ impl Route {
         let retry_after = Duration::from_millis(u64::from(error.problem().retry_after_ms));
         let (endpoint, delay) = match error.code() {
             // The caller's own quota is used up, and another node would apply the same limit.
-            _ if error.is_throttled() => (endpoint.clone(), self.backoff_up_to(BACKOFF_THROTTLED_MAX, entropy)),
+            _ if error.is_throttled() => (endpoint.clone(), self.next_delay(BACKOFF_THROTTLED, entropy)),
             // This leader is the first to know the result of the hand-over.
             "handing_over" => (endpoint.clone(), self.backoff(entropy)),
             // Ignore `retry_after_ms`: it is meant for clients that cannot search for the active cluster.
@@ -218,12 +218,12 @@ impl Route {
     }
 
     fn backoff(&mut self, entropy: &dyn Entropy) -> Duration {
-        self.backoff_up_to(BACKOFF_MAX, entropy)
+        self.next_delay(BACKOFF, entropy)
     }
 
-    /// Returns an exponential backoff from 50 ms to `max`, with jitter.
-    fn backoff_up_to(&mut self, max: Duration, entropy: &dyn Entropy) -> Duration {
-        let full = BACKOFF_FIRST.saturating_mul(1 << self.backoffs.min(10)).min(max);
+    /// Returns the next delay of `backoff`, with jitter.
+    fn next_delay(&mut self, backoff: Backoff, entropy: &dyn Entropy) -> Duration {
+        let full = backoff.delay(self.backoffs);
         self.backoffs += 1;
         jitter(entropy, full)
     }

@@ -2,14 +2,14 @@
 
 use std::{fmt::Display, time::Duration};
 
+use statemachine_rules::backoff::Backoff;
 use tokio::time::timeout;
 
 use super::{Route, Router};
 use crate::{Error, Result};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(30);
-const BACKOFF_MIN: Duration = Duration::from_millis(10);
-const BACKOFF_MAX: Duration = Duration::from_millis(500);
+const BACKOFF: Backoff = Backoff::from_millis(10, 500);
 /// The time for which a request goes on after its key has got another owner. In a planned move, its response is on its way.
 const REPLACED_GRACE: Duration = Duration::from_millis(100);
 
@@ -93,7 +93,7 @@ impl Router {
     {
         let mut failure = None;
         let attempts = async {
-            let mut backoff = BACKOFF_MIN;
+            let mut backoff = BACKOFF.first;
             let mut may_use_reader = is_read;
             loop {
                 let route = if may_use_reader {
@@ -125,8 +125,8 @@ impl Router {
                 // The readers may still serve while the owner is down.
                 may_use_reader = is_read;
                 backoff = match timeout(backoff, self.route_changed(key, tried.as_ref())).await {
-                    Ok(()) => BACKOFF_MIN,
-                    Err(_) => BACKOFF_MAX.min(2 * backoff),
+                    Ok(()) => BACKOFF.first,
+                    Err(_) => BACKOFF.after(backoff),
                 };
             }
         };

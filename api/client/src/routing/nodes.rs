@@ -5,6 +5,7 @@
 use std::time::Duration;
 
 use proto::v1::NodeEndpoints;
+use statemachine_rules::backoff::Backoff;
 use tokio::time::Instant;
 
 use crate::{
@@ -14,11 +15,10 @@ use crate::{
 
 /// Maximum number of voters, and of read-only nodes, that are kept.
 const NODES_MAX: usize = 64;
-const BACKOFF_FIRST: Duration = Duration::from_secs(1);
-/// Maximum backoff of a node's probes. A node that has been up for this long starts with a short one again.
-const BACKOFF_MAX: Duration = Duration::from_secs(30);
-/// Maximum backoff if no node of that kind was ever reached, as from another network.
-const BACKOFF_UNREACHED_MAX: Duration = Duration::from_secs(600);
+/// The backoff of a node's probes. A node that has been up for the longest delay starts with the first one again.
+const BACKOFF: Backoff = Backoff::from_secs(1, 30);
+/// The backoff if no node of that kind was ever reached, as from another network.
+const BACKOFF_UNREACHED: Backoff = Backoff::from_secs(1, 600);
 /// Maximum interval between requests on a standby connection. By default a node closes it after 300 s.
 const KEEP_ALIVE: Duration = Duration::from_secs(240);
 /// Maximum interval at which a router of a small mesh asks for the list again.
@@ -175,18 +175,18 @@ impl Nodes {
     }
 
     fn back_off(&mut self, index: usize, entropy: &dyn Entropy) {
-        let longest = match self.of(self.nodes[index].used_by).any(|node| node.was_reached) {
-            true => BACKOFF_MAX,
-            false => BACKOFF_UNREACHED_MAX,
+        let backoff = match self.of(self.nodes[index].used_by).any(|node| node.was_reached) {
+            true => BACKOFF,
+            false => BACKOFF_UNREACHED,
         };
         let spread = up_to(entropy, self.background_spread());
         let node = &mut self.nodes[index];
-        if matches!(node.health, Health::UpSince(since) if since.elapsed() >= BACKOFF_MAX) {
+        if matches!(node.health, Health::UpSince(since) if since.elapsed() >= BACKOFF.max) {
             node.failures = 0;
         }
-        let backoff = (BACKOFF_FIRST * (1 << node.failures.min(10))).min(longest);
+        let delay = backoff.delay(node.failures);
         (node.health, node.failures) = (Health::Down, node.failures.saturating_add(1));
-        node.probe_at = Some(Instant::now() + jitter(entropy, backoff) + spread);
+        node.probe_at = Some(Instant::now() + jitter(entropy, delay) + spread);
     }
 
     /// Spreads the due probes anew that would need a handshake.

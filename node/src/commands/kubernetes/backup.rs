@@ -9,6 +9,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use api_server::metrics::SharedRegistry;
 use prometheus_client::metrics::gauge::Gauge;
 use rustix::io::Errno;
+use statemachine::Backoff;
 
 use super::mesh;
 use super::progress::{Progress, set_ready};
@@ -24,8 +25,7 @@ const UNVERIFIED: &str = "unverified";
 /// The form of a backup's name, which is its time.
 const NAME_FORM: &str = "00000000T000000Z.backup";
 const MESH_TIMEOUT: Duration = Duration::from_secs(3_600);
-const RETRY_MIN: Duration = Duration::from_secs(1);
-const RETRY_MAX: Duration = Duration::from_secs(300);
+const RETRY: Backoff = Backoff::from_secs(1, 300);
 
 /// Arguments of `meshkit-node kubernetes backup`.
 #[derive(Debug, clap::Args)]
@@ -52,7 +52,7 @@ pub struct Options {
 
 /// Runs until it is dropped. A failure does not end it, so that the backups stay readable while the mesh is down.
 pub async fn run(options: &Options) -> Result<(), Failure> {
-    let (mut progress, mut retry) = (Progress::default(), RETRY_MIN);
+    let (mut progress, mut retry) = (Progress::default(), RETRY.first);
     let registry = SharedRegistry::default();
     let gauge = |name, help| {
         let gauge = Gauge::<i64>::default();
@@ -79,8 +79,8 @@ pub async fn run(options: &Options) -> Result<(), Failure> {
         let result = save(options).await;
         set_ready(&options.state_dir, result.is_ok())?;
         retry = match &result {
-            Ok(_) => RETRY_MIN,
-            Err(_) => (retry * 2).min(RETRY_MAX).min(options.every.max(RETRY_MIN)),
+            Ok(_) => RETRY.first,
+            Err(_) => RETRY.after(retry).min(options.every.max(RETRY.first)),
         };
         progress.report(&result.map_or_else(|why| why, |name| format!("saved and verified {name}")));
         tokio::time::sleep(retry).await;

@@ -10,6 +10,7 @@ use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use raft::env::{LOOKUP_WAIT, Transport};
 use replication::{Lane, Link, LinkError, Remote};
+use statemachine::Backoff;
 use tokio::sync::{Notify, watch};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_util::task::AbortOnDropHandle;
@@ -22,9 +23,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 const REFUSAL_CACHE_TTL: Duration = Duration::from_millis(500);
 /// Time without a call after which a connection is closed.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Bounds of the backoff between attempts at HTTP/3.
-const UPGRADE_BACKOFF_MIN: Duration = Duration::from_secs(1);
-const UPGRADE_BACKOFF_MAX: Duration = Duration::from_secs(60);
+/// The backoff between attempts at HTTP/3.
+const UPGRADE_BACKOFF: Backoff = Backoff::from_secs(1, 60);
 /// Maximum number of connections. Eight clusters of nine nodes need 144.
 const CONNECTIONS_MAX: usize = 512;
 
@@ -176,7 +176,7 @@ async fn upgrade(connector: &Connector, tcp: &Connection) -> Connection {
     let Some(quic) = connector.options.quic.as_deref().filter(|_| tcp.is_to_node()) else {
         return std::future::pending().await;
     };
-    let mut backoff = UPGRADE_BACKOFF_MIN;
+    let mut backoff = UPGRADE_BACKOFF.first;
     loop {
         match timeout(CONNECT_TIMEOUT, connector.upgrade(quic, tcp)).await {
             Ok(Ok(connection)) => return connection,
@@ -184,6 +184,6 @@ async fn upgrade(connector: &Connector, tcp: &Connection) -> Connection {
             Err(_) => tracing::debug!(error = "no response over UDP", "link stays on HTTP/2"),
         }
         sleep(backoff).await;
-        backoff = UPGRADE_BACKOFF_MAX.min(backoff * 2);
+        backoff = UPGRADE_BACKOFF.after(backoff);
     }
 }

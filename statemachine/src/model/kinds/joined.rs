@@ -1,6 +1,7 @@
 //! The part of a peer's record that only joined peers have.
 
 use serde::{Deserialize, Serialize};
+use statemachine_rules::backoff::Backoff;
 
 use super::ShardId;
 use crate::{Hash, Revision, ServiceId, Stamp};
@@ -43,9 +44,8 @@ pub struct Recovery {
     pub early_deaths: u32,
 }
 
-/// The delay before a name is filled after two early deaths, in ms. It doubles with each further one.
-const FILL_DELAY_MS: u64 = 15_000;
-const FILL_DELAY_MAX_MS: u64 = 300_000;
+/// The delay before a name is filled after two early deaths. It doubles with each further one.
+const FILL_DELAY: Backoff = Backoff::from_secs(15, 300);
 /// A death is early if it comes within this time after the delay, in ms. It covers the default ramp and lease.
 const PROBATION_MS: u64 = 120_000;
 
@@ -59,8 +59,8 @@ impl JoinedProcess {
     /// Returns the mesh time before which the process is not filled, if its predecessors kept dying.
     #[must_use]
     pub fn fill_after_ms(&self) -> Option<u64> {
-        let doublings = self.recovery.early_deaths.checked_sub(2)?.min(8);
-        Some(self.at.mesh_time_ms + (FILL_DELAY_MS << doublings).min(FILL_DELAY_MAX_MS))
+        let doublings = self.recovery.early_deaths.checked_sub(2)?;
+        Some(self.at.mesh_time_ms + FILL_DELAY.delay_ms(doublings))
     }
 
     /// Returns true if a death at this mesh time is an early one.

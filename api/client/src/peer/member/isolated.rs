@@ -14,6 +14,7 @@ use futures::{
     future::{BoxFuture, join_all},
 };
 use parking_lot::Mutex;
+use statemachine_rules::backoff::Backoff;
 use tokio::{
     runtime::Handle,
     sync::{Semaphore, oneshot, watch},
@@ -38,8 +39,7 @@ const CALLS_MAX: usize = 64;
 const THREADS_MAX: usize = 2 * CALLS_MAX;
 
 /// The first and the longest delay before a failed start is repeated.
-const RESTART_DELAY_MIN: Duration = Duration::from_secs(1);
-const RESTART_DELAY_MAX: Duration = Duration::from_secs(16);
+const RESTART_DELAY: Backoff = Backoff::from_secs(1, 16);
 /// A start may take this many timeouts, unless its shard has to stop.
 const START_TIMEOUTS_MAX: u32 = 10;
 
@@ -264,7 +264,7 @@ impl IsolatedDuty {
         readiness: &Readiness,
         unwanted: oneshot::Receiver<()>,
     ) -> Aftermath {
-        let (unwanted, mut delay) = (unwanted.map(drop).shared(), RESTART_DELAY_MIN);
+        let (unwanted, mut delay) = (unwanted.map(drop).shared(), RESTART_DELAY.first);
         loop {
             let key = shard.clone();
             let grace = self.bear_slow_start(shard, readiness, unwanted.clone());
@@ -284,7 +284,7 @@ impl IsolatedDuty {
                     if timeout(delay, unwanted.clone()).await.is_ok() {
                         return Aftermath::Unstarted;
                     }
-                    delay = (delay * 2).min(RESTART_DELAY_MAX);
+                    delay = RESTART_DELAY.after(delay);
                     continue;
                 }
                 Err(fault) => self.end_member("start", shard, fault),

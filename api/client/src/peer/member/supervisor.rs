@@ -4,6 +4,7 @@ use std::{pin::pin, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use proto::v1::JoinPeerRequest;
+use statemachine_rules::backoff::Backoff;
 use tokio::{
     sync::{oneshot, watch},
     time::{Instant, sleep_until, timeout},
@@ -22,8 +23,7 @@ use crate::{
     },
 };
 
-const BACKOFF_MIN: Duration = Duration::from_millis(200);
-const BACKOFF_MAX: Duration = Duration::from_secs(2);
+const BACKOFF: Backoff = Backoff::from_millis(200, 2_000);
 /// The time limit of one `JoinPeer` call. A stop waits for the call, because leaving needs the secret that it returns.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -86,7 +86,7 @@ impl Supervisor {
                 let hint = "end the process; its shards move once its lease has expired";
                 return Err(Error::local("internal", tonic::Code::Internal, detail, hint));
             }
-            if self.sleep_or_stop(self.registrar.jitter(BACKOFF_MAX)).await {
+            if self.sleep_or_stop(self.registrar.jitter(BACKOFF.max)).await {
                 break;
             }
             if self.pending_join.is_some() && Instant::now() >= deadline {
@@ -104,11 +104,11 @@ impl Supervisor {
     /// process holds its name.
     async fn register(&self, first_deadline: Instant) -> Result<Option<Admission>> {
         let mut deadline = self.pending_join.is_some().then_some(first_deadline);
-        let mut backoff = BACKOFF_MIN;
+        let mut backoff = BACKOFF.first;
         let mut previous: Option<Error> = None;
         loop {
             let remaining = deadline.map_or(ATTEMPT_TIMEOUT, |deadline| deadline - Instant::now());
-            let within = remaining.clamp(BACKOFF_MIN, ATTEMPT_TIMEOUT);
+            let within = remaining.clamp(BACKOFF.first, ATTEMPT_TIMEOUT);
             let error = match self.registrar.join(self.request.clone(), within).await {
                 Ok(admission) => return Ok(Some(admission)),
                 Err(error) if is_transient(&error) => error,
@@ -134,7 +134,7 @@ impl Supervisor {
             if deadline.is_some_and(|deadline| Instant::now() >= deadline) {
                 return Err(error.with_detail(&format!("; tried to join for {}", duration::format(self.timeout))));
             }
-            backoff = (backoff * 2).min(BACKOFF_MAX);
+            backoff = BACKOFF.after(backoff);
             previous = Some(error);
         }
     }

@@ -88,7 +88,7 @@ async fn router_falls_back_to_the_next_read_only_node_then_to_voters_and_drifts_
     assert!(others.len() == 2 && !others.contains(&first), "{others:?}");
     router.nodes.mark_down(&others[0], &router.entropy);
     assert_eq!(router.nodes.preferred(Role::Router, |_| false), []);
-    advance(2 * BACKOFF_FIRST).await;
+    advance(2 * BACKOFF.first).await;
     assert_eq!(router.settle_router(), first);
     assert_eq!(router.nodes.better(Role::Router, &first), None);
 }
