@@ -2,7 +2,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs, io,
+    io,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -12,6 +12,7 @@ use api_client::{
     peer::{Listener, Owner, Resizing, Shard, StopReason, fail_stop},
     shards::Token,
 };
+use api_input::file::ReplaceOptions;
 use bytes::Bytes;
 use futures::{
     FutureExt as _, TryFutureExt as _,
@@ -171,8 +172,8 @@ impl ServiceDuty {
 fn write_shards(path: &Path, shards: &BTreeMap<Shard, Token>) -> io::Result<()> {
     let shards = shards.iter().map(|(shard, token)| describe_owned(shard, *token));
     let draft = path.with_added_extension("draft");
-    fs::write(&draft, json!({ "shards": Vec::from_iter(shards) }).to_string())?;
-    fs::rename(draft, path)
+    let content = json!({ "shards": Vec::from_iter(shards) }).to_string();
+    api_input::file::replace(path, &draft, content.as_bytes(), ReplaceOptions::UNSYNCED)
 }
 
 impl Listener for ServiceDuty {

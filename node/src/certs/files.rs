@@ -1,11 +1,8 @@
 //! Writing certificates and secrets to disk.
 
-use std::fs::{File, OpenOptions};
-use std::io::Write;
-use std::os::unix::fs::OpenOptionsExt;
 use std::path::{Path, PathBuf};
 
-use api_input::{pem, standard};
+use api_input::{file::ReplaceOptions, pem, standard};
 use rcgen::KeyPair;
 
 use super::Error;
@@ -85,32 +82,11 @@ pub fn append_extension(stem: &Path, extension: &str) -> PathBuf {
 
 /// Writes a file as [`write()`] does, overwriting any existing one.
 pub fn replace(path: &Path, content: &[u8], secrecy: Secrecy) -> std::io::Result<()> {
-    let directory = match path.parent() {
-        Some(parent) if !parent.as_os_str().is_empty() => parent,
-        Some(_) | None => Path::new("."),
+    let options = ReplaceOptions {
+        mode: secrecy.mode(),
+        sync: true,
     };
-    let temporary = temporary_path(path);
-    // Remove the temporary file of a killed writer, because an existing file would keep its mode.
-    match std::fs::remove_file(&temporary) {
-        Ok(()) => {}
-        Err(error) if error.kind() == std::io::ErrorKind::NotFound => {}
-        Err(error) => return Err(error),
-    }
-    let mut file = OpenOptions::new()
-        .write(true)
-        .create_new(true)
-        .mode(secrecy.mode())
-        .open(&temporary)?;
-    let replaced = file
-        .write_all(content)
-        .and_then(|()| file.sync_all())
-        .and_then(|()| std::fs::rename(&temporary, path));
-    if let Err(error) = replaced {
-        // Remove the partial file: it is useless, and takes space on a full disk.
-        std::fs::remove_file(&temporary).ok();
-        return Err(error);
-    }
-    File::open(directory)?.sync_all()
+    api_input::file::replace(path, &temporary_path(path), content, options)
 }
 
 fn temporary_path(path: &Path) -> PathBuf {

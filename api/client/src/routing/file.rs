@@ -4,11 +4,12 @@
 
 use std::{
     fs::{self, File},
-    io::{self, Read as _, Write as _},
+    io::{self, Read as _},
     path::PathBuf,
     sync::atomic::{AtomicU64, Ordering},
 };
 
+use api_input::file::ReplaceOptions;
 use aws_lc_rs::digest::{Digest, SHA256, SHA256_OUTPUT_LEN, digest};
 use parking_lot::Mutex;
 use prost::Message as _;
@@ -105,11 +106,9 @@ impl RoutingFile {
             std::process::id(),
             WRITES.fetch_add(1, Ordering::Relaxed)
         ));
+        let content = [self.checksum(payload).as_ref(), payload].concat();
         // No sync: a call waits for this, and the checksum catches a torn file.
-        File::create_new(&temporary)
-            .and_then(|mut file| file.write_all(&[self.checksum(payload).as_ref(), payload].concat()))
-            .and_then(|()| fs::rename(&temporary, &self.path))
-            .inspect_err(|_| drop(fs::remove_file(&temporary)))
+        api_input::file::replace(&self.path, temporary.as_ref(), &content, ReplaceOptions::UNSYNCED)
     }
 
     fn checksum(&self, payload: &[u8]) -> Digest {

@@ -5,12 +5,12 @@
 
 use std::{
     collections::{BTreeMap, HashMap},
-    fs::{self, File, OpenOptions},
-    io::{self, Write as _},
-    path::{Path, PathBuf},
+    fs, io,
+    path::Path,
     sync::Arc,
 };
 
+use api_input::file::ReplaceOptions;
 use aws_lc_rs::digest::{SHA256, digest};
 use bytes::Bytes;
 use prost::Message as _;
@@ -265,18 +265,10 @@ pub(super) fn load(path: &Path) -> Result<Option<Saved>, String> {
 pub(super) fn store(path: &Path, saved: &Saved) -> io::Result<()> {
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(format!(".{}.new", std::process::id()));
-    let temporary: PathBuf = path.with_file_name(name);
-    let write = || {
-        let mut file = OpenOptions::new()
-            .write(true)
-            .create(true)
-            .truncate(true)
-            .open(&temporary)?;
-        file.write_all(&saved.encode())?;
-        file.sync_all()?;
-        fs::rename(&temporary, path)
-    };
-    write().inspect_err(|_| drop(fs::remove_file(&temporary)))?;
-    let directory = path.parent().filter(|parent| !parent.as_os_str().is_empty());
-    File::open(directory.unwrap_or(Path::new(".")))?.sync_all()
+    api_input::file::replace(
+        path,
+        &path.with_file_name(name),
+        &saved.encode(),
+        ReplaceOptions::SYNCED,
+    )
 }

@@ -1,8 +1,7 @@
 //! A provider's public keys. Each node fetches them itself, and keeps the last good set on disk.
 
 use std::{
-    fs,
-    io::{self, Write as _},
+    fs, io,
     path::{Path, PathBuf},
     sync::Arc,
     time::Duration,
@@ -13,6 +12,7 @@ use api_https::{
     kubernetes::Api,
     oidc::{DISCOVERY_PATH, Metadata},
 };
+use api_input::file::ReplaceOptions;
 use arc_swap::ArcSwapOption;
 use parking_lot::Mutex;
 use proto::codes::Code;
@@ -264,9 +264,5 @@ fn store(file: &Path, content: &str) -> io::Result<()> {
     }
     let (folder, next) = (file.parent().unwrap_or(file), file.with_extension("next"));
     fs::create_dir_all(folder)?;
-    let mut out = fs::File::create(&next)?;
-    out.write_all(content.as_bytes())?;
-    out.sync_all()?;
-    fs::rename(next, file)?;
-    fs::File::open(folder)?.sync_all()
+    api_input::file::replace(file, &next, content.as_bytes(), ReplaceOptions::SYNCED)
 }
