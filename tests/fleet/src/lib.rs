@@ -14,8 +14,9 @@
 pub mod load;
 pub mod options;
 pub mod orders;
-pub mod ownership;
 pub mod peer;
 pub mod play;
 pub mod report;
 pub mod setup;
+
+pub use harness::ownership;

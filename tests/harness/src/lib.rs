@@ -30,6 +30,7 @@ pub mod disks;
 pub mod fleet;
 #[allow(missing_docs, reason = "only tests use these fields and methods")]
 pub mod operator;
+pub mod ownership;
 pub mod presets;
 pub mod shared;
 mod shim;
