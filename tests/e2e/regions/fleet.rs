@@ -3,7 +3,10 @@
 use std::{
     collections::BTreeMap,
     pin::Pin,
-    sync::{Arc, Mutex},
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicUsize, Ordering},
+    },
 };
 
 use api_client::{
@@ -14,6 +17,7 @@ use api_client::{
 use harness::{
     Regions, SOON,
     api::{clients::client, credentials::own_shards_token, wire::runtime},
+    ownership::{IgnoresLease, OwnershipChecker},
     wait_until,
 };
 use tokio::task::JoinSet;
@@ -33,8 +37,13 @@ pub struct Fleet {
 #[derive(Default)]
 struct ShardLog {
     serving: Mutex<BTreeMap<u32, Token>>,
-    stopped: Mutex<Vec<(u32, Token)>>,
-    violations: Mutex<Vec<String>>,
+    stops: AtomicUsize,
+    checker: OwnershipChecker,
+}
+
+struct LoggingDuty {
+    peer: Arc<str>,
+    log: Arc<ShardLog>,
 }
 
 impl Fleet {
@@ -50,7 +59,8 @@ impl Fleet {
             let token = own_shards_token(regions.region(0), id).into();
             let client = client(regions.region(0), "read").with_token(&token).unwrap();
             let wire = Arc::new(ClientWire::new(client));
-            let peer = Peer::over(wire, id, log.clone());
+            let (peer, log) = (id.into(), Arc::clone(&log));
+            let peer = Peer::over(wire, id, Arc::new(LoggingDuty { peer, log }));
             peers.spawn_on(peer.run(std::future::pending()), runtime().handle());
         }
         // A shard that the rebalancer moves would count as stopped.
@@ -72,15 +82,15 @@ impl Fleet {
             serving.values().filter(|token| token.mesh_epoch > epoch).count() == SHARDS
         })
         .unwrap();
-        assert_eq!(*self.log.violations.lock().unwrap(), [""; 0]);
+        assert_eq!(self.log.checker.observations().told, []);
     }
 
     pub fn stops(&self) -> usize {
-        self.log.stopped.lock().unwrap().len()
+        self.log.stops.load(Ordering::SeqCst)
     }
 }
 
-impl Duty for ShardLog {
+impl Duty for LoggingDuty {
     fn prepare(&self, _: &ShardKey) -> BoxFuture<Result<(), String>> {
         Box::pin(async { Ok(()) })
     }
@@ -88,20 +98,15 @@ impl Duty for ShardLog {
     fn abandon(&self, _: &ShardKey) {}
 
     fn start(&self, shard: &ShardKey, token: Token) {
-        let running = self.serving.lock().unwrap().insert(shard.shard, token);
-        let stopped = self.stopped.lock().unwrap();
-        let newer = stopped
-            .iter()
-            .find(|(number, earlier)| *number == shard.shard && *earlier > token);
-        if running.is_some() || newer.is_some() {
-            let violation = format!("{shard} starts with {token:?}; running: {running:?}; earlier: {newer:?}");
-            self.violations.lock().unwrap().push(violation);
-        }
+        let probe = Arc::new(IgnoresLease(token));
+        self.log.checker.record_start(&self.peer, shard, token, probe);
+        self.log.serving.lock().unwrap().insert(shard.shard, token);
     }
 
-    fn stop(&self, shard: &ShardKey, token: Token, _: Why) -> BoxFuture<()> {
-        self.serving.lock().unwrap().remove(&shard.shard);
-        self.stopped.lock().unwrap().push((shard.shard, token));
+    fn stop(&self, shard: &ShardKey, _: Token, _: Why) -> BoxFuture<()> {
+        self.log.checker.record_stop(&self.peer, shard);
+        self.log.serving.lock().unwrap().remove(&shard.shard);
+        self.log.stops.fetch_add(1, Ordering::SeqCst);
         Box::pin(async {})
     }
 }

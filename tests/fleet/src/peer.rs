@@ -14,6 +14,7 @@ use api_client::{
     shards::{Heard, Known, Token},
 };
 use futures::{FutureExt as _, future::BoxFuture};
+use harness::ownership::{IgnoresLease, OwnershipChecker, ServingProbe};
 use parking_lot::Mutex;
 use proto::v1::{AcknowledgeMoveRequest, HeartbeatRequest, HeartbeatResponse, WatchShardsRequest};
 use tokio::{
@@ -21,10 +22,7 @@ use tokio::{
     task::JoinHandle,
 };
 
-use super::{
-    load::{Recorder, Traffic},
-    ownership::{OwnershipChecker, ServingProbe},
-};
+use super::load::{Recorder, Traffic};
 
 /// Time for which the planted peer keeps serving after it acknowledges a stop.
 const LINGER_TIME: Duration = Duration::from_secs(3);
@@ -165,15 +163,6 @@ struct ReportingDuty {
     checker: Arc<OwnershipChecker>,
     serving: Mutex<Serving>,
     load: Recorder,
-}
-
-/// A faulty peer that serves regardless of its lease.
-struct IgnoresLease(Token);
-
-impl ServingProbe for IgnoresLease {
-    fn token(&self, _: &ShardKey) -> Option<Token> {
-        Some(self.0)
-    }
 }
 
 impl Duty for ReportingDuty {

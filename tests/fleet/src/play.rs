@@ -7,6 +7,7 @@ use std::{
     time::Duration,
 };
 
+use harness::ownership::OwnershipChecker;
 use serde::Serialize;
 use tokio::{
     sync::mpsc,
@@ -16,7 +17,6 @@ use tokio::{
 use super::{
     options::Options,
     orders::{Order, PeerOrder},
-    ownership::OwnershipChecker,
     peer::SimulatedPeer,
     report::Report,
     setup::{self, Failure, Fleet},

@@ -2,9 +2,8 @@
 
 use std::time::Duration;
 
+use harness::ownership::Observations;
 use serde::Serialize;
-
-use super::ownership::Observations;
 
 /// The results of a fleet's run so far.
 #[derive(Debug, Clone, Serialize)]

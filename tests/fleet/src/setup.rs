@@ -8,6 +8,7 @@ use api_client::{
     peer::ShardKey,
 };
 use futures::{StreamExt as _, TryStreamExt as _, stream};
+use harness::ownership::OwnershipChecker;
 use node::certs::token::{self, Claims};
 use proto::v1::{
     CreateNamespaceRequest, GetNamespaceRequest, ListPeersRequest, ListPresenceRequest, Namespace, RegisterPeerRequest,
@@ -16,7 +17,7 @@ use proto::v1::{
 use secrecy::SecretString;
 use tokio::time::Instant;
 
-use super::{load::Traffic, options::Options, ownership::OwnershipChecker, peer::SimulatedPeer};
+use super::{load::Traffic, options::Options, peer::SimulatedPeer};
 
 /// Number of concurrent registrations.
 const REGISTER_CONCURRENCY: usize = 16;

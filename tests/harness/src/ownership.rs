@@ -25,6 +25,15 @@ impl ServingProbe for Serving {
     }
 }
 
+/// A peer that serves under this token until its stop is recorded, regardless of its lease.
+pub struct IgnoresLease(pub Token);
+
+impl ServingProbe for IgnoresLease {
+    fn token(&self, _: &ShardKey) -> Option<Token> {
+        Some(self.0)
+    }
+}
+
 /// A violation of the ownership guarantees.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[serde(tag = "violation", rename_all = "kebab-case")]
@@ -111,6 +120,13 @@ struct Ledger {
     /// True once every shard must be served.
     all_served: bool,
     seen: Observations,
+}
+
+/// Checks only the shards that peers start, and lets them stay unserved.
+impl Default for OwnershipChecker {
+    fn default() -> Self {
+        Self::new([], Duration::MAX)
+    }
 }
 
 impl OwnershipChecker {
