@@ -12,7 +12,7 @@ use meshkit_chaos::{
     plant::{self, Plant, hunt},
     scenarios::{cluster, rebalance, regions, services},
     seeds::{self, campaign},
-    world::{clock, real_time, report},
+    world::{clock, outcome::Outcome, real_time, report},
 };
 use tracing_subscriber::{EnvFilter, fmt::format::Writer, fmt::time::FormatTime};
 
@@ -35,36 +35,35 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Mode {
-    /// Runs one seed.
-    Run {
-        /// The seed that determines the whole run.
-        #[arg(long)]
-        seed: u64,
-        /// Shows every operation, fault and change of leader.
-        #[arg(long)]
-        trace: bool,
-        /// Shows the nodes' logs on stderr, such as `debug` or `meshkit_raft=debug,openraft=info`.
-        #[arg(long)]
-        log: Option<String>,
-    },
-    /// Runs many seeds, each in its own process.
-    Seeds {
-        /// The first seed.
-        #[arg(long, default_value_t = 0)]
-        from: u64,
-        /// The number of seeds.
-        #[arg(long, default_value_t = 20)]
-        count: u64,
-        /// The number of seeds that run at once.
-        #[arg(long, default_value_t = 2)]
-        jobs: usize,
-    },
+    /// Runs one cluster through faults and changes of its nodes.
+    Run(Seeds),
     /// Runs rebalance plans, and replaces the leader after every persisted step.
-    Rebalance(RebalanceArguments),
+    Rebalance {
+        #[command(flatten)]
+        seeds: Seeds,
+        /// The number of shards. A run moves about a third of them.
+        #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(u32).range(32..=1_000))]
+        shards: u32,
+    },
     /// Runs two or three clusters and a witness through failovers and regional faults.
-    Regions(RegionsArguments),
+    Regions {
+        #[command(flatten)]
+        seeds: Seeds,
+        /// Plays one script instead of the seed's faults.
+        #[arg(long)]
+        scenario: Option<regions::Scenario>,
+        /// Plays every script as well as the seed's faults.
+        #[arg(long, requires = "count", conflicts_with = "scenario")]
+        all: bool,
+    },
     /// Runs services of joined peers and routers through faults and the work of an operator.
-    Services(ServicesArguments),
+    Services {
+        #[command(flatten)]
+        seeds: Seeds,
+        /// Makes some namespaces elastic, with splits, merges and a hot key that has readers.
+        #[arg(long)]
+        elastic: bool,
+    },
     /// Runs seeds from 0 with each planted bug until an invariant catches it, and prints the table.
     Plants(PlantsArguments),
     /// Lists the planted bugs that a test has to catch, each with that test's name.
@@ -74,7 +73,7 @@ enum Mode {
 }
 
 #[derive(clap::Args)]
-struct ServicesArguments {
+struct Seeds {
     /// The seed; with --count, the first seed.
     #[arg(long, visible_alias = "from", default_value_t = 0)]
     seed: u64,
@@ -84,10 +83,7 @@ struct ServicesArguments {
     /// The number of seeds that run at once.
     #[arg(long, default_value_t = 2, requires = "count")]
     jobs: usize,
-    /// Makes some namespaces elastic, with splits, merges and a hot key that has readers.
-    #[arg(long)]
-    elastic: bool,
-    /// Shows every commit, fault and change of owner.
+    /// Shows the whole log of the run.
     #[arg(long)]
     trace: bool,
     /// Shows logs on stderr, such as `error,meshkit_api_client=debug`.
@@ -108,64 +104,18 @@ struct PlantsArguments {
     jobs: usize,
 }
 
-#[derive(clap::Args)]
-struct RegionsArguments {
-    /// The seed; with --count, the first seed.
-    #[arg(long, default_value_t = 0)]
-    seed: u64,
-    /// Plays one script instead of the seed's faults.
-    #[arg(long)]
-    scenario: Option<regions::Scenario>,
-    /// Plays every script as well as the seed's faults.
-    #[arg(long, requires = "count", conflicts_with = "scenario")]
-    all: bool,
-    /// Runs this many seeds, each in its own process.
-    #[arg(long, conflicts_with_all = ["trace", "log"])]
-    count: Option<u64>,
-    /// The number of seeds that run at once.
-    #[arg(long, default_value_t = 2, requires = "count")]
-    jobs: usize,
-    /// Shows every commit, fault and change of role.
-    #[arg(long)]
-    trace: bool,
-    /// Shows logs on stderr, such as `error,meshkit_replication=debug`.
-    #[arg(long)]
-    log: Option<String>,
-}
-
-#[derive(clap::Args)]
-struct RebalanceArguments {
-    /// The seed; with --count, the first seed.
-    #[arg(long, default_value_t = 0)]
-    seed: u64,
-    /// The number of shards. A run moves about a third of them.
-    #[arg(long, default_value_t = 32, value_parser = clap::value_parser!(u32).range(32..=1_000))]
-    shards: u32,
-    /// Runs this many seeds, each in its own process.
-    #[arg(long, conflicts_with_all = ["trace", "log"])]
-    count: Option<u64>,
-    /// The number of seeds that run at once.
-    #[arg(long, default_value_t = 2, requires = "count")]
-    jobs: usize,
-    /// Shows every step and failover.
-    #[arg(long)]
-    trace: bool,
-    /// Shows the logs of nodes and peers on stderr, such as `meshkit_controllers=debug`.
-    #[arg(long)]
-    log: Option<String>,
-}
-
 fn main() -> ExitCode {
     let Arguments { command, plant } = Arguments::parse();
     if let Some(plant) = plant {
         chaos_plants::switch_on(plant.name);
     }
     let outcome = match command {
-        Mode::Run { seed, trace, log } => run_seed(cluster::Options { seed }, trace, log.as_deref()),
-        Mode::Seeds { from, count, jobs } => run_seeds(from, count, jobs, "run"),
-        Mode::Rebalance(arguments) => run_rebalance(&arguments),
-        Mode::Regions(arguments) => run_regions(&arguments),
-        Mode::Services(arguments) => run_services(&arguments),
+        Mode::Run(seeds) => seeds.run("run", cluster::run),
+        Mode::Rebalance { seeds, shards } => seeds.run(&format!("rebalance --shards {shards}"), |seed| {
+            Ok(rebalance::run(rebalance::Options { seed, shards })?.outcome())
+        }),
+        Mode::Regions { seeds, scenario, all } => run_regions(&seeds, scenario, all),
+        Mode::Services { seeds, elastic } => seeds.run(services::command(elastic), |seed| services::run(seed, elastic)),
         Mode::Plants(arguments) => run_plants(&arguments),
         Mode::TestedPlants => list_tested_plants(),
         Mode::Campaign(_) if plant.is_some() => Err("cannot run a campaign with a planted bug: use `plants`".into()),
@@ -177,10 +127,10 @@ fn main() -> ExitCode {
     })
 }
 
-type Outcome = Result<ExitCode, Box<dyn std::error::Error>>;
+type Result<T = ExitCode> = std::result::Result<T, Box<dyn std::error::Error>>;
 
 /// Prepares this thread for one simulation.
-fn prepare(log: Option<&str>) -> Result<(), Box<dyn std::error::Error>> {
+fn prepare(log: Option<&str>) -> Result<()> {
     real_time::stop();
     if let Some(filter) = log {
         tracing_subscriber::fmt()
@@ -193,59 +143,39 @@ fn prepare(log: Option<&str>) -> Result<(), Box<dyn std::error::Error>> {
     Ok(())
 }
 
-fn run_seed(options: cluster::Options, trace: bool, log: Option<&str>) -> Outcome {
-    prepare(log)?;
-    let result = cluster::run(options)?;
-    result.write(&mut io::stdout().lock(), trace)?;
-    Ok(exit_code(result.passed(), &result.coverage.gaps))
-}
-
-fn run_rebalance(arguments: &RebalanceArguments) -> Outcome {
-    let RebalanceArguments { seed, shards, .. } = *arguments;
-    if let Some(count) = arguments.count {
-        let command = format!("rebalance --shards {shards}");
-        return run_seeds(seed, count, arguments.jobs, &command);
+impl Seeds {
+    /// Simulates one seed here, or starts `command` for each of many.
+    fn run(&self, command: &str, simulate: impl FnOnce(u64) -> Result<Outcome>) -> Result {
+        if let Some(count) = self.count {
+            return run_seeds(self.seed, count, self.jobs, command);
+        }
+        prepare(self.log.as_deref())?;
+        let outcome = simulate(self.seed)?;
+        outcome.write(&mut io::stdout().lock(), self.trace)?;
+        Ok(exit_code(outcome.passed(), &outcome.gaps()))
     }
-    prepare(arguments.log.as_deref())?;
-    let outcome = rebalance::run(rebalance::Options { seed, shards })?;
-    outcome.write(&mut io::stdout().lock(), arguments.trace)?;
-    Ok(exit_code(outcome.passed(), &outcome.gaps()))
 }
 
-fn run_regions(arguments: &RegionsArguments) -> Outcome {
-    let RegionsArguments { seed, scenario, .. } = *arguments;
-    let Some(count) = arguments.count else {
-        prepare(arguments.log.as_deref())?;
-        let outcome = regions::run(regions::Options { seed, scenario })?;
-        outcome.write(&mut io::stdout().lock(), arguments.trace)?;
-        return Ok(exit_code(outcome.passed(), &outcome.gaps()));
-    };
-    let scripts = regions::Scenario::value_variants().iter().filter(|_| arguments.all);
-    let mut passed = true;
+fn run_regions(seeds: &Seeds, scenario: Option<regions::Scenario>, all: bool) -> Result {
+    let scripts = regions::Scenario::value_variants().iter().filter(|_| all);
+    let mut worst = ExitCode::SUCCESS;
     for scenario in scripts.copied().map(Some).chain([scenario]) {
-        let command = regions::Options { seed, scenario }.command();
-        writeln!(io::stdout(), "{command}")?;
-        passed &= run_seeds(seed, count, arguments.jobs, &command)? == ExitCode::SUCCESS;
+        let options = regions::Options {
+            seed: seeds.seed,
+            scenario,
+        };
+        if all {
+            writeln!(io::stdout(), "{}", options.command())?;
+        }
+        let code = seeds.run(&options.command(), |_| regions::run(options))?;
+        if code != ExitCode::SUCCESS {
+            worst = code;
+        }
     }
-    Ok(exit_code(passed, &[]))
+    Ok(worst)
 }
 
-fn run_services(arguments: &ServicesArguments) -> Outcome {
-    if let Some(count) = arguments.count {
-        return run_seeds(
-            arguments.seed,
-            count,
-            arguments.jobs,
-            services::command(arguments.elastic),
-        );
-    }
-    prepare(arguments.log.as_deref())?;
-    let outcome = services::run(arguments.seed, arguments.elastic)?;
-    outcome.write(&mut io::stdout().lock(), arguments.trace)?;
-    Ok(exit_code(outcome.passed(), &outcome.gaps()))
-}
-
-fn run_plants(arguments: &PlantsArguments) -> Outcome {
+fn run_plants(arguments: &PlantsArguments) -> Result {
     let names = arguments.names.as_slice();
     let rows = hunt::run(
         if names.is_empty() { plant::ALL } else { names },
@@ -256,14 +186,14 @@ fn run_plants(arguments: &PlantsArguments) -> Outcome {
     Ok(exit_code(rows.iter().all(|(_, catch)| catch.is_some()), &[]))
 }
 
-fn list_tested_plants() -> Outcome {
+fn list_tested_plants() -> Result {
     for plant in plant::TESTED {
         writeln!(io::stdout(), "{} {}", plant.name, plant.scenario)?;
     }
     Ok(ExitCode::SUCCESS)
 }
 
-fn run_campaign(options: &campaign::Options) -> Outcome {
+fn run_campaign(options: &campaign::Options) -> Result {
     Ok(exit_code(campaign::run(options, &mut io::stdout())?, &[]))
 }
 
@@ -275,7 +205,7 @@ fn exit_code(passed: bool, gaps: &[String]) -> ExitCode {
     })
 }
 
-fn run_seeds(from: u64, count: u64, jobs: usize, command: &str) -> Outcome {
+fn run_seeds(from: u64, count: u64, jobs: usize, command: &str) -> Result {
     let started = Instant::now();
     let command = format!("{command}{}", report::plant_flag());
     let arguments: Vec<_> = command.split(' ').collect();

@@ -144,7 +144,7 @@ pub fn write_table(out: &mut impl Write, rows: &[Row]) -> io::Result<()> {
 #[allow(clippy::unwrap_used)]
 mod tests {
     use super::*;
-    use crate::{scenarios::cluster::invariants::Findings, world::report::write_findings};
+    use crate::world::{findings::Findings, report::write_findings};
 
     const BUG: Plant = Plant::new("run", "bug", "It is wrong.");
 

@@ -3,10 +3,10 @@
 use std::{collections::BTreeMap, fmt, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
+use serde::{Deserialize, Serialize};
 use statemachine::{Hash, NodeId, RecordedUnit, Revision, audit};
 
 use super::clock;
-use crate::scenarios::cluster::port::PeerSnapshot;
 
 /// A client's request.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -54,6 +54,19 @@ impl fmt::Display for Call {
             Self::ReadLocal(peer) => write!(f, "read-local {peer}"),
         }
     }
+}
+
+/// A peer as a read saw it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PeerSnapshot {
+    /// Version of the record.
+    pub version: u64,
+    /// ETag of the record.
+    pub etag: String,
+    /// The value of the register label.
+    pub value: Option<String>,
+    /// The status.
+    pub status: String,
 }
 
 /// The outcome of an operation, as its client knows it.
@@ -209,25 +222,15 @@ pub struct Line {
     pub text: String,
 }
 
-#[derive(Debug, Default)]
-struct Inner {
-    next: u64,
-    operations: Vec<Operation>,
-    published: Vec<Publication>,
-    archive: BTreeMap<Revision, Arc<RecordedUnit>>,
-    leaders: BTreeMap<u64, Vec<NodeId>>,
-    leader_changes: Vec<LeaderChange>,
-    stopped: Vec<NodeStop>,
-    lines: Vec<Line>,
-}
-
 /// Records the history of a run. Clones share it.
 #[derive(Debug, Clone, Default)]
-pub struct History(Arc<Mutex<Inner>>);
+pub struct History(Arc<Mutex<Record>>);
 
-/// The history of a finished run.
+/// The history of a run.
 #[derive(Debug, Clone, Default)]
 pub struct Record {
+    /// The sequence number of the next invocation or completion.
+    pub next: u64,
     /// Every operation, in order of invocation.
     pub operations: Vec<Operation>,
     /// The revisions that nodes published, in order.
@@ -341,38 +344,9 @@ impl History {
         self.0.lock().lines.push(Line { at, text });
     }
 
-    /// Returns the number of acknowledged operations so far.
-    #[must_use]
-    pub fn acknowledged(&self) -> usize {
-        let inner = self.0.lock();
-        inner
-            .operations
-            .iter()
-            .filter(|operation| operation.outcome.is_acknowledged())
-            .count()
-    }
-
     /// Takes the record. Anything recorded afterwards is not part of it.
     #[must_use]
     pub fn take(&self) -> Record {
-        let Inner {
-            next: _,
-            operations,
-            published,
-            archive,
-            leaders,
-            leader_changes: led,
-            stopped,
-            lines,
-        } = std::mem::take(&mut *self.0.lock());
-        Record {
-            operations,
-            published,
-            archive,
-            leaders,
-            leader_changes: led,
-            stopped,
-            lines,
-        }
+        std::mem::take(&mut *self.0.lock())
     }
 }

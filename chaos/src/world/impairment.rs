@@ -1,6 +1,6 @@
 //! Faults of single links, each in one direction: held messages, packet loss and connection resets.
 //!
-//! They act at the receiving end of a connection (`stream`), so every simulated network can use them. [`faults`]
+//! They act at the receiving end of a connection (`stream`). [`faults`]
 //! combines them into the faults that scenarios schedule.
 
 pub mod faults;

@@ -5,7 +5,23 @@ use std::fmt;
 use api_client::Endpoint;
 
 use super::Result;
-use crate::scenarios::cluster::network::{API_PORT, MESH, RAFT_PORT, client_uri};
+
+/// The mesh that is simulated.
+pub(crate) const MESH: &str = "sim";
+/// The number of clients that are admins.
+pub(crate) const CLIENTS: u64 = 4;
+const API_PORT: u16 = 7400;
+const RAFT_PORT: u16 = 7500;
+
+/// Returns the SPIFFE id of a client.
+pub(crate) fn client_uri(client: &str) -> String {
+    format!("spiffe://{MESH}/client/{client}")
+}
+
+/// Returns the SPIFFE id of a data-plane peer.
+pub(crate) fn peer_uri(id: &str) -> String {
+    format!("spiffe://{MESH}/peer/{id}")
+}
 
 /// A region with one cluster of the same name. `East` is active at first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -18,7 +34,7 @@ pub(crate) enum Region {
 impl Region {
     pub const ALL: [Self; 3] = [Self::East, Self::West, Self::South];
 
-    pub fn name(self) -> &'static str {
+    pub const fn name(self) -> &'static str {
         match self {
             Self::East => "east",
             Self::West => "west",

@@ -9,13 +9,14 @@ use node::{
         sections::Member,
         value::{Tables, Texts},
     },
+    exit::Exit,
 };
 use parking_lot::Mutex;
 use raft::{
-    Handle, Threads,
+    FatalKind, Handle, Threads,
     engine::{
         Store,
-        memory::{Disk, Fault},
+        memory::{Disk, Fault, Tail},
     },
     env::{Clock, Transport},
     testing::tamper,
@@ -25,24 +26,46 @@ use statemachine::{BatchItem, Entry, MeshId, NodeId, Revision, Unit, cluster::In
 
 use super::{
     Result,
-    layout::{Host, Layout, Region},
+    layout::{Host, Layout, MESH, Region},
     network::Network,
     process::{DriftingClock, Process},
+    rights::authenticator,
     signer::SimKeys,
-};
-use crate::scenarios::cluster::{
-    network::MESH,
-    node::{Space, authenticator},
+    space::Space,
 };
 
 /// The time that a synced write takes. It is longer than a step, so a power loss can fall between any two writes.
 pub(crate) const SYNC: Duration = Duration::from_millis(6);
 
-/// A scenario's deviations from a production node.
-#[derive(Debug, Clone, Copy, Default)]
+/// Number of entries after which a short log is compacted.
+pub(crate) const LOG_ENTRIES: u64 = 50;
+
+/// A scenario's choices for its world.
+#[derive(Debug, Clone, Copy)]
 pub(crate) struct Tuning {
-    /// Keeps logs short, so that restarted nodes often need a snapshot.
-    pub has_short_logs: bool,
+    /// The simulated time of one step. Data that is sent in a step arrives in the next at the earliest.
+    pub tick: Duration,
+    /// Changes the configuration of a production node.
+    pub configure: fn(&mut Config),
+    /// The number of machines, at the end of each region, that are no founders.
+    pub spares: u64,
+}
+
+impl Default for Tuning {
+    fn default() -> Self {
+        Self {
+            tick: Duration::from_millis(5),
+            configure: |_| {},
+            spares: 0,
+        }
+    }
+}
+
+/// Keeps logs short, so that restarted nodes often need a snapshot.
+pub(crate) fn shorten_logs(config: &mut Config) {
+    config.raft.snapshot_entries = LOG_ENTRIES;
+    config.raft.log_entries_kept = LOG_ENTRIES / 5;
+    config.raft.log_purge_entries_min = LOG_ENTRIES / 10;
 }
 
 /// A step of a cluster's seeding.
@@ -59,6 +82,8 @@ pub(crate) struct Instruments {
     pub handle: Option<Handle>,
     /// The reason why the process ended by itself.
     pub failure: Option<String>,
+    /// True if it ended because its node was removed from the cluster.
+    pub is_removed: bool,
     /// The seeding steps that the node has applied.
     pub seed_steps: Vec<SeedStep>,
     /// If set, the node finds a wrong digest on the replicated unit of this revision.
@@ -99,7 +124,8 @@ pub(crate) struct Machine {
     pub witness_file: Arc<WitnessFile>,
     pub log: Disk,
     pub state: Disk,
-    incarnation: Incarnation,
+    pub space: Arc<Space>,
+    pub incarnation: Incarnation,
     rng: StdRng,
 }
 
@@ -122,6 +148,7 @@ impl Machine {
             witness_file: Arc::default(),
             log,
             state: Disk::new(Store::State),
+            space: Arc::default(),
             incarnation: Incarnation {
                 directory: rng.random(),
                 boots: 0,
@@ -172,15 +199,33 @@ impl Machine {
         Ok(())
     }
 
-    /// Cuts the power. Returns the number of unsynced writes that are lost.
-    pub fn power_off(&mut self, network: &Network) -> usize {
+    /// Ends the process, if one runs. The machine keeps its unsynced writes, and closes its connections.
+    pub fn kill(&mut self) -> bool {
+        let was_running = self.process.is_some();
+        self.drop_process();
+        self.log.process_death();
+        self.state.process_death();
+        was_running
+    }
+
+    fn drop_process(&mut self) {
         let instruments = std::mem::take(&mut *self.instruments.lock());
         drop((instruments, self.process.take()));
+    }
+
+    /// Ends the process, and replaces both disks with empty ones.
+    pub fn wipe(&mut self) {
+        self.drop_process();
+        self.log.replace();
+        self.state.replace();
+        (self.incarnation.directory, self.incarnation.boots) = (self.rng.random(), 0);
+    }
+
+    /// Cuts the power. `tear` damages the log's unsynced tail. Returns the number of writes that are lost.
+    pub fn power_off(&mut self, network: &Network, tear: impl FnOnce(&mut Tail<'_>, &mut StdRng)) -> usize {
+        self.drop_process();
         network.power_off(self.host);
-        let log = self.log.power_loss_torn(|tail| {
-            let lost = (0..tail.pages()).filter(|_| self.rng.random());
-            lost.for_each(|page| tail.lose_page(page));
-        });
+        let log = self.log.power_loss_torn(|tail| tear(tail, &mut self.rng));
         let losses = [log, self.state.power_loss(|_| 0)];
         losses.iter().map(|lost| lost.logged + lost.unlogged).sum()
     }
@@ -196,14 +241,11 @@ impl Machine {
             raft: host.raft(),
             api: host.api(),
         };
-        let hosts = self.host.region().into_iter().flat_map(|region| layout.nodes(region));
+        let founders = Layout(layout.0.map(|nodes| nodes.saturating_sub(tuning.spares)));
+        let hosts = self.host.region().into_iter().flat_map(|region| founders.nodes(region));
         config.mesh.members = Tables((1..).zip(hosts).map(member).collect());
         (config.raft.advertise, config.api.advertise) = (Some(self.host.raft()), Some(self.host.api()));
-        if tuning.has_short_logs {
-            config.raft.snapshot_entries = 50;
-            config.raft.log_entries_kept = 10;
-            config.raft.log_purge_entries_min = 5;
-        }
+        (tuning.configure)(&mut config);
         if self.host.region() != Some(Region::East) {
             config.replication.follow = Texts(layout.nodes(Region::East).into_iter().map(Host::api).collect());
         }
@@ -234,13 +276,14 @@ impl Machine {
             auth: Arc::new(authenticator(self.cluster)?),
             alarms: Arc::new(Vec::new),
             certificate_expiry: Arc::new(|| None),
-            disk: Arc::new(Space::default()),
+            disk: self.space.clone(),
             inspect: None,
             authorities: Arc::new(Vec::new),
             audit_log: None,
             pinned: None,
             incarnation: self.incarnation,
-            founder: id == 1,
+            // A founder with new disks has had more lives than boots.
+            founder: id == 1 && self.incarnation.boots == self.incarnation.life,
             link: Default::default(),
             tail_files: None,
         })
@@ -251,11 +294,17 @@ impl Machine {
 async fn run_node(config: Config, env: Env, instruments: Arc<Mutex<Instruments>>) -> String {
     let node = match Node::start(config, env).await {
         Ok(node) => node,
-        Err(failure) => return failure.message,
+        Err(failure) => {
+            instruments.lock().is_removed = failure.exit == Exit::Removed;
+            return failure.message;
+        }
     };
     instruments.lock().handle = Some(node.handle().clone());
-    tamper(node.handle(), move |entry| instruments.lock().before_apply(entry));
-    node.handle().fatal().await.to_string()
+    let tampering = Arc::clone(&instruments);
+    tamper(node.handle(), move |entry| tampering.lock().before_apply(entry));
+    let fatal = node.handle().fatal().await;
+    instruments.lock().is_removed = fatal.kind == FatalKind::Removed;
+    fatal.to_string()
 }
 
 /// The witness's state file. A power loss during a save leaves the old content.

@@ -1,4 +1,4 @@
-//! The network between regions.
+//! The network between all hosts.
 //!
 //! A cut holds data back and delivers it after healing, as TCP's retransmission does: stale messages do arrive.
 //! A machine without power sends nothing, and its connections close only when it restarts.
@@ -7,6 +7,7 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     io,
     net::SocketAddr,
+    ops::RangeInclusive,
     sync::Arc,
     time::Duration,
 };
@@ -22,7 +23,7 @@ use super::{
     clock,
     impairment::{ImpairedStream, Impairments},
     layout::Host,
-    socket::{Pipe, Socket},
+    socket::{Bandwidth, Pipe, Socket},
 };
 
 /// The time after which an unanswered connection request is sent again.
@@ -42,6 +43,9 @@ pub(crate) struct Network {
 struct NetworkState {
     /// The longest latency between two regions, each way. Inside a region, data takes one step.
     latency_max: Duration,
+    /// The links that have a latency of their own.
+    latencies: BTreeMap<Link, RangeInclusive<Duration>>,
+    bandwidths: BTreeMap<Host, Bandwidth>,
     rng: StdRng,
     listeners: BTreeMap<String, Binding>,
     pipes: Vec<(Link, Arc<Mutex<Pipe>>)>,
@@ -60,6 +64,9 @@ struct Binding {
 
 impl NetworkState {
     fn latency(&mut self, (from, to): Link) -> Duration {
+        if let Some(range) = self.latencies.get(&(from, to)) {
+            return self.rng.random_range(range.clone());
+        }
         if from.region() == to.region() {
             return Duration::ZERO;
         }
@@ -81,6 +88,8 @@ impl Network {
         let state = NetworkState {
             latency_max,
             rng,
+            latencies: BTreeMap::new(),
+            bandwidths: BTreeMap::new(),
             listeners: BTreeMap::new(),
             pipes: Vec::new(),
             cuts: BTreeMap::new(),
@@ -105,6 +114,28 @@ impl Network {
             !pipe.has_ended()
         });
         wiring.pipes = pipes;
+    }
+
+    /// Sets the latency between two hosts, each way.
+    pub fn set_latency(&self, one: Host, other: Host, range: RangeInclusive<Duration>) {
+        let both_ways = [((one, other), range.clone()), ((other, one), range)];
+        self.state.lock().latencies.extend(both_ways);
+    }
+
+    /// Returns the limit of each connection to this host.
+    pub fn bandwidth(&self, to: Host) -> Bandwidth {
+        Arc::clone(self.state.lock().bandwidths.entry(to).or_default())
+    }
+
+    /// Returns true if the link is neither cut nor impaired.
+    pub fn works(&self, link: Link) -> bool {
+        !self.state.lock().cuts.contains_key(&link) && self.impairments.is_healthy(link)
+    }
+
+    /// Silences for good the link's connections that have data in flight, as a firewall that forgets them does.
+    pub fn black_hole(&self, link: Link) {
+        let pipes = &mut self.state.lock().pipes;
+        pipes.retain(|(own, pipe)| *own != link || !pipe.lock().is_sending());
     }
 
     pub fn cut(&self, link: Link) {
@@ -191,7 +222,7 @@ pub(crate) struct Dialer {
 }
 
 impl Dialer {
-    async fn open(&self, address: &str) -> io::Result<(ImpairedStream<Socket>, ConnInfo)> {
+    pub async fn open(&self, address: &str) -> io::Result<(ImpairedStream<Socket>, ConnInfo)> {
         let to = self.network.binding(address)?.host;
         let links = [(self.from, to), (to, self.from)];
         let round_trip = self.network.state.lock().latency(links[0]) * 2;
@@ -211,7 +242,7 @@ impl Dialer {
             transport: Some(transport),
             tls: false,
         };
-        let [near, far] = Socket::pair();
+        let [near, far] = Socket::pair(self.network.bandwidth(to));
         let pipes = links.into_iter().zip([near.outgoing.clone(), far.outgoing.clone()]);
         self.network.state.lock().pipes.extend(pipes);
         let impairments = &self.network.impairments;

@@ -11,11 +11,11 @@ use statemachine::{Position, RecordedUnit, Revision, Role, State, Term};
 
 use super::{
     Result, clock,
+    findings::Findings,
     history::History,
     layout::{Host, Region},
     machine::Machine,
 };
-use crate::scenarios::cluster::invariants::Findings;
 
 /// A cluster's time as the active one. It starts with a term higher than all before, and the next tenure ends it.
 #[derive(Debug, Clone, Copy)]

@@ -15,11 +15,11 @@ use statemachine::{Epoch, Origin};
 
 use super::{
     Result,
+    backup::Backup,
     layout::{Host, Region},
     machine::Machine,
     simulation::{Workload, World},
 };
-use crate::scenarios::cluster::restored::Backup;
 
 impl<W: Workload> World<W> {
     /// Destroys a region's cluster, and starts one of this name from a backup. Returns the new epoch.

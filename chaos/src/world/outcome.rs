@@ -8,11 +8,11 @@ use std::{
 
 use super::{
     Result, clock,
+    findings::Findings,
     history::Record,
     report::{plant_flag, write_findings, write_log},
     simulation::{Workload, World},
 };
-use crate::scenarios::cluster::invariants::Findings;
 
 /// The record and the verdict of a run.
 pub struct Outcome {
@@ -27,6 +27,13 @@ pub struct Outcome {
     pub(crate) summary: Vec<String>,
     pub(crate) simulated: Duration,
     pub(crate) record: Record,
+}
+
+/// Describes each count that is below its minimum.
+pub(crate) fn shortfalls(counts: &[(usize, usize, &str)]) -> Vec<String> {
+    let low = counts.iter().filter(|(count, min, _)| count < min);
+    low.map(|(count, min, subject)| format!("only {count} {subject}, fewer than {min}"))
+        .collect()
 }
 
 impl<W: Workload> World<W> {
@@ -72,7 +79,8 @@ impl Outcome {
     /// The output could not be written.
     pub fn write(&self, out: &mut impl Write, trace: bool) -> io::Result<()> {
         let (seed, seconds, gaps) = (self.seed, self.simulated.as_secs_f64(), self.gaps());
-        write_log(out, &self.record.lines, trace, false)?;
+        let has_failed = !self.passed() || !gaps.is_empty();
+        write_log(out, &self.record.lines, trace, has_failed)?;
         writeln!(
             out,
             "seed {seed}: {seconds:.1} simulated seconds, log {}",
@@ -88,7 +96,7 @@ impl Outcome {
             writeln!(out, "  fired: {}", fired.join(", "))?;
         }
         write_findings(out, &self.findings, &gaps)?;
-        if !self.passed() || !gaps.is_empty() {
+        if has_failed {
             let command = format!("{}{}", self.command, plant_flag());
             writeln!(
                 out,

@@ -1,6 +1,4 @@
 //! A simulated process: a runtime whose timers advance only when the world steps it.
-//!
-//! The other simulations use turmoil, which cannot pause a host or run its timers at another rate.
 
 use std::{
     io,
@@ -16,7 +14,7 @@ use tokio::{
     time::{self, Instant},
 };
 
-use super::clock;
+use super::clock::{self, millis};
 
 /// A machine's clocks. The monotonic one keeps counting during a pause, as `CLOCK_BOOTTIME` does.
 #[derive(Debug)]
@@ -33,7 +31,7 @@ impl Clock for DriftingClock {
     }
 
     fn wall_ms(&self) -> u64 {
-        (clock::EPOCH_MS + millis(clock::now())).saturating_add_signed(self.wall_ahead_ms.load(Ordering::Relaxed))
+        clock::wall_ms().saturating_add_signed(self.wall_ahead_ms.load(Ordering::Relaxed))
     }
 }
 
@@ -119,10 +117,6 @@ impl Process {
             }
         }
     }
-}
-
-fn millis(time: Duration) -> u64 {
-    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
 #[cfg(test)]

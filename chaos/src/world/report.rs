@@ -4,8 +4,7 @@ use std::io::{self, Write};
 
 use clap::ValueEnum;
 
-use super::history::Line;
-use crate::scenarios::cluster::invariants::Findings;
+use super::{findings::Findings, history::Line};
 
 /// Number of final log lines shown for a failed run.
 const TAIL_LINES: usize = 40;

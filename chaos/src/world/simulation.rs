@@ -9,19 +9,16 @@ use rand::{Rng, SeedableRng, rngs::StdRng};
 use tokio::task::JoinHandle;
 
 use super::{
-    Result, clock,
+    Result, clock, ensure,
     history::History,
     layout::{Host, Layout, Region},
     machine::{Machine, Tuning},
     network::Network,
     observer::Observer,
     process::{DriftingClock, Pause, Process},
-    random::rng,
+    random::{entropy, rng},
 };
-use crate::scenarios::cluster::sdk;
 
-/// The simulated time of one step. Data that is sent in a step arrives in the next at the earliest.
-const TICK: Duration = Duration::from_millis(5);
 /// Default timeout for a wait.
 pub(crate) const PHASE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The largest error of a clock's rate that fencing has to tolerate.
@@ -29,6 +26,16 @@ const DRIFT_PPM: i32 = 10_000;
 
 /// The clients of a scenario.
 pub(crate) trait Workload: Sized {
+    /// Looks at the nodes in every step. By default the observer records them, and a node that stops ends the run.
+    fn observe(world: &mut World<Self>) -> Result {
+        for machine in &world.machines {
+            if let Some(failure) = machine.instruments.lock().failure.take() {
+                return Err(format!("{} stopped by itself: {failure}", machine.host).into());
+            }
+        }
+        world.observer.observe(&world.machines, &world.log)
+    }
+
     /// Runs at the end of every step.
     fn step(_: &mut World<Self>) -> Result {
         Ok(())
@@ -81,25 +88,22 @@ impl<W: Workload> World<W> {
         })
     }
 
-    fn step(&mut self) -> Result {
-        clock::set_stepped_time(clock::now() + TICK);
+    pub fn step(&mut self) -> Result {
+        clock::set_stepped_time(clock::now() + self.tuning.tick);
         self.network.step();
         for machine in &mut self.machines {
             if let Some(process) = &mut machine.process {
                 let _span = tracing::error_span!("host", name = %machine.host).entered();
                 process.step(machine.clock.monotonic());
             }
-            if let Some(failure) = machine.instruments.lock().failure.take() {
-                return Err(format!("{} stopped by itself: {failure}", machine.host).into());
-            }
         }
         self.clients.step(clock::now());
-        self.observer.observe(&self.machines, &self.log)?;
+        W::observe(self)?;
         W::step(self)
     }
 
     pub fn advance(&mut self, time: Duration) -> Result {
-        (0..time.as_millis() / TICK.as_millis()).try_for_each(|_| self.step())
+        (0..time.as_millis() / self.tuning.tick.as_millis()).try_for_each(|_| self.step())
     }
 
     /// Advances time by a random amount, up to this many seconds.
@@ -108,16 +112,24 @@ impl<W: Workload> World<W> {
         self.advance(Duration::from_millis(ms))
     }
 
-    /// Advances time until the condition holds. Fails after `limit`.
-    pub fn run_until(&mut self, limit: Duration, label: &str, holds: impl Fn(&Self) -> bool) -> Result {
+    /// Advances time until the condition holds. Returns false after `limit`.
+    pub fn wait_for(&mut self, limit: Duration, holds: impl Fn(&Self) -> bool) -> Result<bool> {
         let end = clock::now() + limit;
         while !holds(self) {
             if clock::now() >= end {
-                return Err(format!("timed out after {limit:?} waiting for {label}").into());
+                return Ok(false);
             }
             self.step()?;
         }
-        Ok(())
+        Ok(true)
+    }
+
+    /// Advances time until the condition holds. Fails after `limit`.
+    pub fn run_until(&mut self, limit: Duration, label: &str, holds: impl Fn(&Self) -> bool) -> Result {
+        ensure(
+            self.wait_for(limit, holds)?,
+            &format!("timed out after {limit:?} waiting for {label}"),
+        )
     }
 
     /// Advances time until a client's task has ended.
@@ -126,13 +138,16 @@ impl<W: Workload> World<W> {
         Ok(task.now_or_never().ok_or("a finished task has no result")??)
     }
 
-    /// Returns a new SDK client that knows only one region's endpoints.
-    pub fn client(&mut self, from: Host, uri: String, region: Region) -> Result<Client> {
+    /// Returns the builder of an SDK client that knows only one region's endpoints.
+    pub fn client_builder(&mut self, from: Host, uri: String, region: Region) -> Result<api_client::Builder> {
         let endpoints = self.layout.nodes(region).into_iter().map(Host::endpoint);
         let builder = Client::builder(endpoints.collect::<Result<_>>()?, self.network.dialer(from, uri));
-        let builder = builder
-            .entropy(sdk::entropy(&mut self.rng))
-            .timeout(Duration::from_secs(20));
+        Ok(builder.entropy(entropy(&mut self.rng)))
+    }
+
+    /// Returns a new SDK client whose calls outlast a failover.
+    pub fn client(&mut self, from: Host, uri: String, region: Region) -> Result<Client> {
+        let builder = self.client_builder(from, uri, region)?.timeout(Duration::from_secs(20));
         Ok(self.clients.enter(|| builder.build())?)
     }
 
@@ -178,7 +193,10 @@ impl<W: Workload> World<W> {
         let mut was_running = false;
         for machine in &mut self.machines {
             if hosts.contains(&machine.host) && machine.process.is_some() {
-                let lost = machine.power_off(&self.network);
+                let lost = machine.power_off(&self.network, |tail, rng| {
+                    let lost = (0..tail.pages()).filter(|_| rng.random());
+                    lost.for_each(|page| tail.lose_page(page));
+                });
                 self.log.add_line(
                     clock::now(),
                     format!("{} loses power and {lost} unsynced writes", machine.host),

@@ -5,15 +5,24 @@ use std::{
     io,
     pin::Pin,
     sync::Arc,
-    task::{Context, Poll, Waker},
+    task::{Context, Poll, Waker, ready},
     time::Duration,
 };
 
 use bytes::BytesMut;
 use parking_lot::Mutex;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::{
+    io::{AsyncRead, AsyncWrite, ReadBuf},
+    time::{Sleep, sleep},
+};
 
 use super::clock;
+
+/// A limit for large writes, in bytes per second. Heartbeats and votes are small, so they are not delayed.
+pub(crate) type Bandwidth = Arc<Mutex<Option<u64>>>;
+
+/// Under a limit, larger writes are sent in pieces of this size.
+const PIECE_BYTES: usize = 1 << 10;
 
 /// One direction of a connection.
 #[derive(Default)]
@@ -61,12 +70,18 @@ impl Pipe {
 pub(crate) struct Socket {
     incoming: Arc<Mutex<Pipe>>,
     pub outgoing: Arc<Mutex<Pipe>>,
+    bandwidth: Bandwidth,
+    /// The delay for the last piece, while it lasts.
+    busy: Option<Pin<Box<Sleep>>>,
 }
 
 impl Socket {
-    pub fn pair() -> [Self; 2] {
+    /// Returns the client's end, which writes under this limit, and the server's end.
+    pub fn pair(bandwidth: Bandwidth) -> [Self; 2] {
         let (there, back) = (Arc::default(), Arc::default());
-        [(&there, &back), (&back, &there)].map(|(outgoing, incoming)| Self {
+        [(&there, &back, bandwidth), (&back, &there, Arc::default())].map(|(outgoing, incoming, bandwidth)| Self {
+            bandwidth,
+            busy: None,
             incoming: Arc::clone(incoming),
             outgoing: Arc::clone(outgoing),
         })
@@ -93,7 +108,17 @@ impl AsyncRead for Socket {
 }
 
 impl AsyncWrite for Socket {
-    fn poll_write(self: Pin<&mut Self>, _: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, mut buf: &[u8]) -> Poll<io::Result<usize>> {
+        if let Some(busy) = &mut self.busy {
+            ready!(busy.as_mut().poll(cx));
+        }
+        let limit = self.bandwidth.lock().filter(|_| buf.len() > PIECE_BYTES);
+        self.busy = limit.map(|bytes_per_s| {
+            buf = &buf[..PIECE_BYTES];
+            Box::pin(sleep(Duration::from_micros(
+                PIECE_BYTES as u64 * 1_000_000 / bytes_per_s,
+            )))
+        });
         self.outgoing.lock().send(Some(buf.to_vec()));
         Poll::Ready(Ok(buf.len()))
     }

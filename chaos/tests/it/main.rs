@@ -1,6 +1,5 @@
 //! Simulation tests. Each simulation runs in its own process.
 
-mod fitness;
 mod long;
 mod rebalance;
 mod regions;

@@ -4,7 +4,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use meshkit_chaos::scenarios::rebalance::{self, Options, Outcome, Step, Transition, checks};
+use meshkit_chaos::scenarios::rebalance::{self, Options, Run, Step, Transition, checks};
 use statemachine::record::{MoveStep, PlanState, Record, Shard};
 
 use crate::{chaos, text};
@@ -42,37 +42,37 @@ fn concurrent_moves_survive_mixed_faults_and_the_seed_replays_exactly() {
 
 #[test]
 fn plans_survive_a_power_loss_at_every_step_and_bugs_planted_in_the_record_are_found() {
-    let mut outcome = rebalance::run(Options { seed: 0, shards: 32 }).unwrap();
+    let mut run = rebalance::run(Options { seed: 0, shards: 32 }).unwrap();
     let mut log = Vec::new();
-    outcome.write(&mut log, true).unwrap();
+    run.outcome().write(&mut log, true).unwrap();
     assert!(
-        outcome.passed() && outcome.gaps().is_empty(),
+        run.outcome().passed() && run.outcome().gaps().is_empty(),
         "{}",
         String::from_utf8_lossy(&log)
     );
-    let lossy = outcome.failovers.iter().filter(|failover| failover.lost > 0).count();
+    let lossy = run.failovers.iter().filter(|failover| failover.lost > 0).count();
     assert!(
-        lossy * 2 > outcome.failovers.len(),
+        lossy * 2 > run.failovers.len(),
         "only {lossy} power losses lost a write"
     );
 
-    tampered_steps_are_found(&outcome);
+    tampered_steps_are_found(&run);
 
-    outcome.failovers[3].successor = None;
-    assert!(outcome.gaps()[0].starts_with("fault did not fire"));
-    outcome.failovers.remove(3);
-    assert!(outcome.gaps()[0].starts_with("no failover followed"));
+    run.failovers[3].successor = None;
+    assert!(run.outcome().gaps()[0].starts_with("fault did not fire"));
+    run.failovers.remove(3);
+    assert!(run.outcome().gaps()[0].starts_with("no failover followed"));
 }
 
-fn tampered_steps_are_found(outcome: &Outcome) {
+fn tampered_steps_are_found(run: &Run) {
     let found = |invariant: &str, at: Transition, tamper: fn(&mut Vec<Step>, usize)| {
-        let mut steps = outcome.steps.clone();
+        let mut steps = run.steps.clone();
         let index = steps
             .iter()
             .position(|step| step.transitions().any(|transition| transition == at))
             .unwrap();
         tamper(&mut steps, index);
-        let findings = checks::all(&steps, outcome.simulated);
+        let findings = checks::all(&steps, run.simulated);
         findings
             .iter()
             .any(|(name, findings)| *name == invariant && !findings.violations.is_empty())

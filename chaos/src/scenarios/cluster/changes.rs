@@ -1,7 +1,8 @@
 //! Operator changes during faults: joins, promotions, removals, leadership transfers, compactions and backups.
 
-use std::{error::Error, time::Duration};
+use std::time::Duration;
 
+use futures::FutureExt;
 use rand::Rng;
 use statemachine::NodeId;
 
@@ -11,6 +12,7 @@ use super::{
     orders::{self, Order, OrderOutput},
     schedule::{Change, ConcurrentFault, Target},
 };
+use crate::world::{Result, clock};
 
 /// Delay between attempts.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
@@ -25,7 +27,7 @@ impl World {
         concurrent: Option<ConcurrentFault>,
         duration: Duration,
     ) -> Effect {
-        let newcomer = self.topology.newcomer();
+        let newcomer = self.workload.topology.newcomer();
         let steps = match change {
             Change::Rebuild { node, others_down } => {
                 return self.rebuild(self.node_or_replacement(node), others_down, concurrent, duration);
@@ -43,13 +45,13 @@ impl World {
             Change::Backup(node) => Some(self.node_or_replacement(node)),
             Change::Transfer | Change::Compact => None,
         };
-        let mut voters_next = self.voters.clone();
+        let mut voters_next = self.workload.voters.clone();
         match change {
             Change::Promote => drop(voters_next.insert(newcomer)),
             Change::Remove(node) => drop(voters_next.remove(&node)),
             _ => {}
         }
-        self.voters_next = Some(voters_next.clone());
+        self.workload.voters_next = Some(voters_next.clone());
         let (mut concurrent, mut fault_effect) = (concurrent.map(|concurrent| (concurrent, duration)), None);
         let (mut last, mut attempts) = (None, 0);
         for (number, order) in steps.iter().enumerate() {
@@ -67,12 +69,12 @@ impl World {
             last = Some(done);
         }
         let mut effect = format!("done in {attempts} attempts");
-        self.voters = voters_next;
-        self.voters_next = None;
+        self.workload.voters = voters_next;
+        self.workload.voters_next = None;
         match (change, last) {
             (Change::Remove(node), _) => {
-                self.removed.push((node, self.sim.elapsed()));
-                let gone = self.run_until(PHASE_TIMEOUT, |world| world.history.is_removed(node))?;
+                self.workload.removed.push((node, clock::now()));
+                let gone = self.wait_for(PHASE_TIMEOUT, |world| world.log.is_removed(node))?;
                 effect.push_str(if gone {
                     ", and the node stopped"
                 } else {
@@ -82,7 +84,7 @@ impl World {
             (Change::Compact, Some(OrderOutput::Floor(floor))) => effect = format!("history begins at {floor}"),
             (Change::Backup(_), Some(OrderOutput::Backup(taken))) => {
                 effect = format!("{} bytes of n{}", taken.bytes.len(), taken.node);
-                self.backups.push(taken);
+                self.workload.backups.push(taken);
             }
             _ => {}
         }
@@ -100,31 +102,34 @@ impl World {
         subject: Option<NodeId>,
         concurrent: &mut Option<(ConcurrentFault, Duration)>,
         fault_effect: &mut Option<(bool, String)>,
-    ) -> Result<(Option<OrderOutput>, u32), Box<dyn Error>> {
-        let (end, mut attempts) = (self.sim.elapsed() + PHASE_TIMEOUT, 0);
-        while self.sim.elapsed() < end {
+    ) -> Result<(Option<OrderOutput>, u32)> {
+        let (end, mut attempts) = (clock::now() + PHASE_TIMEOUT, 0);
+        while clock::now() < end {
             let recipient = match order {
                 Order::Join | Order::Backup => subject,
                 Order::Invite(_) | Order::Promote(_) | Order::Remove(_) | Order::Transfer | Order::Compact => {
-                    self.run_until(PHASE_TIMEOUT, |world| world.leader().is_some())?;
-                    self.leader()
+                    self.wait_for(PHASE_TIMEOUT, |world| world.leading_node().is_some())?;
+                    self.leading_node()
                 }
             };
-            let Some(machine) = recipient.and_then(|node| self.machine(node)) else {
-                break;
+            let Some(node) = recipient else { break };
+            let (machine, topology) = (self.machine(node), self.workload.topology);
+            let (Some(process), Some(handle)) = (&machine.process, machine.handle()) else {
+                self.advance(RETRY_DELAY)?;
+                continue;
             };
-            let number = machine.orders.submit(order);
+            let task = process.spawn(async move { orders::perform(&handle, order, topology).await });
             attempts += 1;
             if let Some((concurrent, duration)) = concurrent.take() {
                 let delay = Duration::from_millis(self.rng.random_range(0..FAULT_DELAY_MAX_MS));
                 self.advance(delay)?;
                 *fault_effect = Some(self.inject_concurrent(concurrent, subject, duration)?);
             }
-            self.run_until(orders::TIMEOUT, |_| machine.orders.is_finished(number))?;
-            match machine.orders.take(number) {
+            self.wait_for(orders::TIMEOUT, |_| task.is_finished())?;
+            match task.now_or_never().and_then(|ended| ended.ok()) {
                 Some(Ok(done)) => return Ok((Some(done), attempts)),
-                Some(Err(why)) => self.log_line(format!("n{}: {order:?}: {why}", machine.id)),
-                None => self.log_line(format!("n{}: {order:?}: no response", machine.id)),
+                Some(Err(why)) => self.log_line(format!("n{node}: {order:?}: {why}")),
+                None => self.log_line(format!("n{node}: {order:?}: no response")),
             }
             self.advance(RETRY_DELAY)?;
         }

@@ -1,9 +1,12 @@
 //! Coverage checks. A run without effective faults or without enough operations proves nothing, and fails.
 
-use std::{collections::BTreeMap, time::Duration};
+use std::{fmt, time::Duration};
 
-use super::{invariants::Findings, schedule::Kind};
-use crate::world::history::{Operation, Record};
+use super::schedule::Kind;
+use crate::world::{
+    history::{Operation, Record},
+    outcome::shortfalls,
+};
 
 /// Minimum number of operations acknowledged outside faults.
 pub const OUTSIDE_FAULTS_MIN: usize = 100;
@@ -28,87 +31,43 @@ pub struct InjectedFault {
     pub fired: bool,
 }
 
-/// The coverage of one run.
-#[derive(Debug, Clone, Default)]
-pub struct Coverage {
-    /// Acknowledged operations that overlapped no fault.
-    pub outside_faults: usize,
-    /// Acknowledged operations.
-    pub acknowledged: usize,
-    /// All operations.
-    pub operations: usize,
-    /// Number of terms with a leader.
-    pub terms: usize,
-    /// Number of times that each kind of fault fired.
-    pub fired: BTreeMap<&'static str, u64>,
-    /// The coverage requirements that were not met.
-    pub gaps: Vec<String>,
+impl fmt::Display for InjectedFault {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let fired = if self.fired { "fired" } else { "DID NOT FIRE" };
+        let (from, to) = (self.from.as_secs_f64(), self.to.as_secs_f64());
+        write!(
+            f,
+            "fault {from:7.3}s to {to:7.3}s {fired}: {} ({})",
+            self.kind, self.effect
+        )
+    }
 }
 
-impl Coverage {
-    /// Measures the coverage of a run.
-    #[must_use]
-    pub fn of(record: &Record, faults: &[InjectedFault], findings: &[(&'static str, Findings)]) -> Self {
-        let operations = &record.operations;
-        let acknowledged = |operation: &&Operation| operation.outcome.is_acknowledged();
-        let outside_faults = |operation: &&Operation| {
-            !faults
-                .iter()
-                .any(|fault| operation.began < fault.to && operation.ended > fault.from)
-        };
-        let mut coverage = Self {
-            outside_faults: operations.iter().filter(acknowledged).filter(outside_faults).count(),
-            acknowledged: operations.iter().filter(acknowledged).count(),
-            operations: operations.len(),
-            terms: record.leaders.len(),
-            ..Self::default()
-        };
-        if coverage.terms < TERMS_MIN {
-            coverage.gaps.push(format!(
-                "leadership was won {} times, {TERMS_MIN} are needed",
-                coverage.terms
-            ));
-        }
-        for fault in faults {
-            if fault.fired {
-                *coverage.fired.entry(fault.kind.name()).or_default() += 1;
-                if let Some(concurrent) = fault.kind.concurrent_fault() {
-                    *coverage.fired.entry(concurrent.name()).or_default() += 1;
-                }
-            } else {
-                coverage
-                    .gaps
-                    .push(format!("a fault did not fire: {} ({})", fault.kind, fault.effect));
-            }
-        }
-        if coverage.outside_faults < OUTSIDE_FAULTS_MIN {
-            let gap = format!(
-                "{} operations were acknowledged outside faults, {OUTSIDE_FAULTS_MIN} are needed",
-                coverage.outside_faults
-            );
-            coverage.gaps.push(gap);
-        }
-        if coverage.acknowledged < ACKNOWLEDGED_MIN {
-            let gap = format!(
-                "{} operations were acknowledged, {ACKNOWLEDGED_MIN} are needed",
-                coverage.acknowledged
-            );
-            coverage.gaps.push(gap);
-        }
-        for (invariant, findings) in findings {
-            if findings.checked == 0 {
-                coverage
-                    .gaps
-                    .push(format!("invariant {invariant} had nothing to check"));
-            }
-        }
-        coverage
-    }
-    /// Counts a background fault, which is not on the schedule.
-    pub fn count_background(&mut self, name: &'static str, fired: u64) {
-        self.fired.insert(name, fired);
-        if fired == 0 {
-            self.gaps.push(format!("a fault did not fire: {name}"));
-        }
-    }
+/// Returns a line that counts the work of a run, and the requirements that it did not meet.
+pub fn measure(record: &Record, faults: &[InjectedFault]) -> (String, Vec<String>) {
+    let acknowledged = record
+        .operations
+        .iter()
+        .filter(|operation| operation.outcome.is_acknowledged());
+    let is_calm = |operation: &&Operation| {
+        !faults
+            .iter()
+            .any(|fault| operation.began < fault.to && operation.ended > fault.from)
+    };
+    let counts = [
+        (
+            acknowledged.clone().count(),
+            ACKNOWLEDGED_MIN,
+            "operations acknowledged",
+        ),
+        (
+            acknowledged.filter(is_calm).count(),
+            OUTSIDE_FAULTS_MIN,
+            "acknowledged outside faults",
+        ),
+        (record.leaders.len(), TERMS_MIN, "terms with a leader"),
+    ];
+    let misfires = faults.iter().filter(|fault| !fault.fired).map(InjectedFault::to_string);
+    let summary = counts.map(|(count, _, subject)| format!("{count} {subject}"));
+    (summary.join(", "), misfires.chain(shortfalls(&counts)).collect())
 }

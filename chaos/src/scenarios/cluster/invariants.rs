@@ -18,37 +18,9 @@ mod rebuild;
 mod survivors;
 
 use super::evidence::Evidence;
+use crate::world::findings::Findings;
 
 pub use liveness::{WriteGap, rebuild_timeout, write_gaps, write_timeout};
-
-/// Maximum number of violations that one invariant reports.
-const REPORTED_MAX: usize = 10;
-
-/// The result of one invariant.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Findings {
-    /// Number of checks made.
-    pub checked: usize,
-    /// The first violations.
-    pub violations: Vec<String>,
-    /// Number of further violations.
-    pub suppressed: usize,
-}
-
-impl Findings {
-    /// Counts one check, and records a violation unless `holds`.
-    pub(crate) fn check(&mut self, holds: bool, describe: impl FnOnce() -> String) {
-        self.checked += 1;
-        if holds {
-            return;
-        }
-        if self.violations.len() < REPORTED_MAX {
-            self.violations.push(describe());
-        } else {
-            self.suppressed += 1;
-        }
-    }
-}
 
 /// An invariant's name and check function.
 pub type Invariant = (&'static str, fn(&Evidence) -> Findings);

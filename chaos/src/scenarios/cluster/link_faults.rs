@@ -1,29 +1,32 @@
 //! Held messages, packet loss and connection resets in the cluster simulation.
 
-use std::{error::Error, sync::atomic::Ordering};
+use std::sync::atomic::Ordering;
 
 use rand::Rng;
 use statemachine::NodeId;
 use tokio::sync::oneshot;
 
-use super::{PHASE_TIMEOUT, World, faults::Effect, network::Party, workload::Probe};
-use crate::world::impairment::faults::{HeldLeader, LinkFault, ROUNDS_MAX};
+use super::{
+    PHASE_TIMEOUT, World,
+    faults::Effect,
+    topology::{SDK_HOST, host},
+    workload::Probe,
+};
+use crate::world::{
+    Result, clock,
+    impairment::faults::{HeldLeader, LinkFault, ROUNDS_MAX},
+};
 
 impl World {
     /// Impairs random links until that has had an effect.
     pub(super) fn impair(&mut self, fault: LinkFault) -> Effect {
-        let hosts: Vec<_> = self
-            .members()
-            .into_iter()
-            .map(Party::Node)
-            .chain([Party::Clients])
-            .collect();
-        let before = fault.hits(&self.links.impairments);
+        let hosts: Vec<_> = self.members().into_iter().map(host).chain([SDK_HOST]).collect();
+        let before = fault.hits(&self.network.impairments);
         for _ in 0..ROUNDS_MAX {
-            let now = self.sim.elapsed();
-            let end = fault.plan(&self.links.impairments, &hosts, now, &mut self.rng);
+            let now = clock::now();
+            let end = fault.plan(&self.network.impairments, &hosts, now, &mut self.rng);
             self.advance(end - now)?;
-            let hits = fault.hits(&self.links.impairments) - before;
+            let hits = fault.hits(&self.network.impairments) - before;
             if hits > 0 {
                 return Ok((true, format!("{hits} {}", fault.effect())));
             }
@@ -34,22 +37,25 @@ impl World {
     /// Holds the leader's messages from its next append on. Releases them once a successor has acknowledged a write, and
     /// the old leader has a later read.
     pub(super) fn hold_leader(&mut self, old: NodeId) -> Effect {
-        let log_end = |world: &Self| world.machine(old)?.handle.lock().as_ref()?.status().last_log_index;
+        let log_end = |world: &Self| world.status(old)?.last_log_index;
         let before = log_end(self);
-        self.run_until(PHASE_TIMEOUT, |world| log_end(world) != before)?;
+        self.wait_for(PHASE_TIMEOUT, |world| log_end(world) != before)?;
         // Busy clients soon extend the leader's log beyond the followers'. Late acknowledgements then cover less of it.
-        self.signals.quiet.store(self.rng.random_ratio(3, 4), Ordering::Relaxed);
+        self.workload
+            .signals
+            .quiet
+            .store(self.rng.random_ratio(3, 4), Ordering::Relaxed);
         let others = self.members().into_iter().filter(|node| *node != old);
-        let others: Vec<_> = others.map(Party::Node).collect();
-        let (impairments, now) = (&self.links.impairments, self.sim.elapsed());
+        let others: Vec<_> = others.map(host).collect();
+        let (impairments, now) = (&self.network.impairments, clock::now());
         let before = impairments.effects().late;
-        let held = HeldLeader::isolate(impairments, &[Party::Node(old)], &others, now, &mut self.rng);
+        let held = HeldLeader::isolate(impairments, &[host(old)], &others, now, &mut self.rng);
         let successor = self.probe(old)?;
-        let now = self.sim.elapsed();
-        let end = held.release(&self.links.impairments, now, &mut self.rng);
+        let now = clock::now();
+        let end = held.release(&self.network.impairments, now, &mut self.rng);
         self.advance(end - now)?;
-        self.signals.quiet.store(false, Ordering::Relaxed);
-        let late = self.links.impairments.effects().late - before;
+        self.workload.signals.quiet.store(false, Ordering::Relaxed);
+        let late = self.network.impairments.effects().late - before;
         Ok(match successor {
             Some(new) => (late > 0, format!("n{new} took over, and {late} messages arrived late")),
             None => (false, "no node took over".to_owned()),
@@ -57,10 +63,10 @@ impl World {
     }
 
     /// Waits for a new leader, writes there, and sends a read to the old one. Returns the new leader.
-    fn probe(&mut self, old_leader: NodeId) -> Result<Option<NodeId>, Box<dyn Error>> {
-        let successor = |world: &Self| world.leader().filter(|node| *node != old_leader);
-        self.run_until(PHASE_TIMEOUT, |world| successor(world).is_some())?;
-        let (Some(new_leader), Some(probes)) = (successor(self), &self.probes) else {
+    fn probe(&mut self, old_leader: NodeId) -> Result<Option<NodeId>> {
+        let successor = |world: &Self| world.leading_node().filter(|node| *node != old_leader);
+        self.wait_for(PHASE_TIMEOUT, |world| successor(world).is_some())?;
+        let (Some(new_leader), Some(probes)) = (successor(self), &self.workload.probes) else {
             return Ok(None);
         };
         let (written, has_written) = oneshot::channel();
@@ -69,9 +75,9 @@ impl World {
             old_leader,
             written,
         })?;
-        self.run_until(PHASE_TIMEOUT, |_| !has_written.is_empty())?;
+        self.wait_for(PHASE_TIMEOUT, |_| !has_written.is_empty())?;
         // The read has to connect, and then to reach the node.
-        self.advance(self.topology.client_latency_max() * 2)?;
+        self.advance(self.workload.topology.client_latency_max() * 3 + self.tuning.tick * 2)?;
         Ok(Some(new_leader))
     }
 }

@@ -1,99 +1,84 @@
-//! Runs one seed: setup, a sequence of faults, a quiet period, and then the invariants.
+//! Simulation of one cluster of three or five nodes, and a spare node that replaces one.
+//!
+//! Clients write and read (`workload`): half through the SDK, and half directly at consensus, which reveals more.
+//! Faults and an operator's changes follow a `schedule`. After a quiet period, the `invariants` judge the `evidence`.
 
 mod changes;
-pub mod coverage;
-pub mod evidence;
+mod coverage;
+mod evidence;
 mod faults;
-pub mod invariants;
+pub(super) mod invariants;
 mod link_faults;
-pub mod majority;
-pub mod network;
-pub mod node;
-pub mod orders;
-pub mod port;
+mod majority;
+mod orders;
+mod port;
 mod rebuild;
-mod report;
-pub mod restored;
-pub mod schedule;
-pub mod sdk;
-pub mod session;
-pub mod single;
-pub mod topology;
-pub mod workload;
-pub(super) mod world;
+mod restored;
+mod schedule;
+mod sdk;
+mod session;
+mod single;
+#[cfg(test)]
+mod tests;
+pub(super) mod topology;
+mod workload;
+mod world;
 
-use std::{error::Error, sync::atomic::Ordering, time::Duration};
+use std::{sync::atomic::Ordering, time::Duration};
 
 use raft::engine::memory::Fault as DiskFault;
-use statemachine::Hash;
+use statemachine::InvalidId;
+use tokio::{sync::mpsc, task::JoinHandle};
 
 use self::{
-    coverage::{Coverage, InjectedFault},
+    coverage::InjectedFault,
     evidence::{Evidence, Node},
-    invariants::{self, Findings},
+    invariants::WriteGap,
     majority::Interval,
     restored::check_restore,
     schedule::{Fault, Kind, Schedule, Target},
-    world::World,
+    session::Session,
+    topology::{DIRECT_HOST, Topology},
+    workload::{Access, Client, PROBER},
 };
+use crate::world::{Result, clock, layout::CLIENTS, outcome::Outcome, random::rng, simulation};
 
+pub(super) type World = simulation::World<world::Cluster>;
+
+/// The simulated time of one step. Inside a step, a host's timers still fire at their own millisecond.
+const TICK: Duration = Duration::from_millis(2);
+/// More probes than one run has.
+const PROBES_QUEUED_MAX: usize = 8;
 /// Timeout for each phase of a run, in simulated time.
 pub(super) const PHASE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Time for which the nodes must stay in agreement to count as converged.
 const STABLE_PERIOD: Duration = Duration::from_millis(500);
 
-/// The parameters of a run.
-#[derive(Debug, Clone, Copy)]
-pub struct Options {
-    /// The seed that determines the whole run.
-    pub seed: u64,
-}
-
-/// The result of a run.
-pub struct RunResult {
-    /// The parameters.
-    pub options: Options,
-    /// The injected faults.
-    pub faults: Vec<InjectedFault>,
-    /// The input of the invariants.
-    pub evidence: Evidence,
-    /// The result of each invariant.
-    pub findings: Vec<(&'static str, Findings)>,
-    /// The coverage.
-    pub coverage: Coverage,
-    /// The duration in simulated time.
-    pub simulated: Duration,
-    /// Hash of its log.
-    pub hash: Hash,
-}
-
-impl RunResult {
-    /// Returns true if every invariant held.
-    #[must_use]
-    pub fn passed(&self) -> bool {
-        self.findings.iter().all(|(_, findings)| findings.violations.is_empty())
-    }
-}
-
 /// Runs a seed.
 ///
 /// # Errors
 /// The simulation itself failed. Invariant violations are in the result instead.
-pub fn run(options: Options) -> Result<RunResult, Box<dyn Error>> {
-    let mut world = World::new(options);
+pub fn run(seed: u64) -> Result<Outcome> {
+    let mut world = World::start(seed, Topology::of(seed), 1, TICK)?;
+    let clients = world.start_clients(seed)?;
     let mut faults = Vec::new();
-    let begun = world.run_until(PHASE_TIMEOUT, |world| world.signals.ready.load(Ordering::Relaxed))?;
+    let begun = world.wait_for(PHASE_TIMEOUT, |world| {
+        world.workload.signals.ready.load(Ordering::Relaxed)
+    })?;
     if begun {
-        let schedule = Schedule::of(options.seed);
+        let schedule = Schedule::of(seed);
         for fault in &schedule.faults {
             faults.push(world.inject(fault)?);
         }
         world.advance(schedule.quiet_period)?;
     }
-    let majorities = world.majority.end(world.sim.elapsed());
-    world.signals.stop.store(true, Ordering::Relaxed);
-    world.probes = None;
-    let ended = world.run_until(PHASE_TIMEOUT, |world| world.clients_ended)?;
+    let majorities = world.workload.majority.end(clock::now());
+    world.workload.signals.stop.store(true, Ordering::Relaxed);
+    world.workload.probes = None;
+    let ended = world.wait_for(PHASE_TIMEOUT, |_| clients.iter().all(JoinHandle::is_finished))?;
+    for client in clients.into_iter().filter(JoinHandle::is_finished) {
+        world.join(client)??;
+    }
     let agreed = world.wait_converged()?;
     let mut evidence = world.evidence(majorities);
     for (holds, problem) in [
@@ -109,31 +94,76 @@ pub fn run(options: Options) -> Result<RunResult, Box<dyn Error>> {
         .iter()
         .map(|(name, check)| (*name, check(&evidence)))
         .collect();
-    let mut coverage = Coverage::of(&evidence.record, &faults, &findings);
-    let slow = world
-        .machines
-        .iter()
-        .map(|machine| machine.log.fired(DiskFault::Slow))
-        .sum();
-    coverage.count_background("slow-disk", slow);
-    if world.topology.is_far() {
-        coverage.count_background("far", world.far_round_trips());
-    }
-    coverage.count_background("torn-page", world.pages_lost);
-    Ok(RunResult {
-        options,
-        faults,
+    world.count_background_faults();
+    let (work, shortfalls) = coverage::measure(&evidence.record, &faults);
+    let gap = invariants::write_gaps(&evidence)
+        .into_iter()
+        .max()
+        .map(|WriteGap { duration, from }| {
+            format!("the longest time without a write while a majority was connected: {duration:?} from {from:?} on")
+        });
+    Ok(Outcome {
+        seed,
+        command: "run".to_owned(),
         findings,
-        coverage,
-        simulated: world.sim.elapsed(),
-        hash: evidence.record.hash(),
-        evidence,
+        fired: world.fired.clone(),
+        shortfalls,
+        summary: faults
+            .iter()
+            .map(InjectedFault::to_string)
+            .chain([work])
+            .chain(gap)
+            .collect(),
+        simulated: clock::now(),
+        record: evidence.record,
     })
 }
 
 impl World {
+    /// Starts the clients and the prober. Every second client uses the SDK.
+    fn start_clients(&mut self, seed: u64) -> Result<Vec<JoinHandle<std::result::Result<(), InvalidId>>>> {
+        let mut client = |number: u64| -> Result<Client> {
+            let access = if number.is_multiple_of(2) {
+                Access::Api(Box::new(self.sdk_session(number)?))
+            } else {
+                let dialer = self.network.dialer(DIRECT_HOST, DIRECT_HOST.uri());
+                Access::Direct(Box::new(Session::new(
+                    rng(seed, 0x2000 + number),
+                    self.workload.topology,
+                    dialer,
+                )))
+            };
+            Ok(Client::new(
+                number,
+                access,
+                seed,
+                self.log.clone(),
+                self.workload.signals.clone(),
+            ))
+        };
+        let prober = client(PROBER)?;
+        let clients = (1..=CLIENTS).map(client).collect::<Result<Vec<_>>>()?;
+        let (sender, probes) = mpsc::channel(PROBES_QUEUED_MAX);
+        self.workload.probes = Some(sender);
+        let tasks = clients.into_iter().map(|client| self.clients.spawn(client.run()));
+        Ok(tasks.chain([self.clients.spawn(prober.run_probes(probes))]).collect())
+    }
+
+    /// Records the faults that are not on the schedule.
+    fn count_background_faults(&mut self) {
+        let was_slow = self
+            .machines
+            .iter()
+            .any(|machine| machine.log.fired(DiskFault::Slow) > 0);
+        self.count_fault("slow-disk", was_slow);
+        self.count_fault("torn-page", self.workload.pages_lost > 0);
+        if self.workload.topology.is_far() {
+            self.count_fault("far", self.far_round_trips() > 0);
+        }
+    }
+
     /// Injects one fault: waits for its start, applies it, and heals it.
-    fn inject(&mut self, fault: &Fault) -> Result<InjectedFault, Box<dyn Error>> {
+    fn inject(&mut self, fault: &Fault) -> Result<InjectedFault> {
         let Fault {
             delay: after,
             kind,
@@ -144,10 +174,10 @@ impl World {
             Kind::Kill(target) | Kind::PowerLoss(target) | Kind::Partition(target) | Kind::OneWay(target, _) => {
                 self.resolve(target)?
             }
-            Kind::HoldLeader => self.resolve(Target::Leader)?,
+            Kind::HoldLeader | Kind::PauseLeader => self.resolve(Target::Leader)?,
             Kind::PowerLossOfAll | Kind::Partial | Kind::Links(_) | Kind::Change(..) => None,
         };
-        let from = self.sim.elapsed();
+        let from = clock::now();
         let name = target_node.map_or_else(String::new, |node| format!(" (n{node})"));
         self.log_line(format!("fault begins: {kind}{name}"));
         let (fired, effect) = match (kind, target_node) {
@@ -157,39 +187,44 @@ impl World {
             (Kind::HoldLeader, Some(node)) => self.hold_leader(node)?,
             (Kind::Change(change, concurrent), _) => self.make_change(change, concurrent, duration)?,
             (Kind::PowerLoss(_), Some(node)) => self.power_loss(vec![node], duration)?,
+            (Kind::PauseLeader, Some(node)) => self.pause(node, duration)?,
             (Kind::Kill(_), Some(node)) => self.kill(node, duration)?,
             (Kind::Partition(_), Some(node)) => self.partition(node, duration)?,
             (Kind::OneWay(_, direction), Some(node)) => self.partition_one_way(node, direction, duration)?,
             (_, None) => (false, "there was no leader to target".to_owned()),
         };
         self.log_line(format!("fault ends: {kind}{name}: {effect}"));
+        self.count_fault(kind.name(), fired);
+        if let Some(concurrent) = kind.concurrent_fault() {
+            self.count_fault(concurrent.name(), fired);
+        }
         Ok(InjectedFault {
             kind,
             from,
-            to: self.sim.elapsed(),
+            to: clock::now(),
             effect,
             fired,
         })
     }
 
     /// Waits until all nodes have had the same applied index for [`STABLE_PERIOD`].
-    pub(super) fn wait_converged(&mut self) -> Result<bool, Box<dyn Error>> {
+    pub(super) fn wait_converged(&mut self) -> Result<bool> {
         let applied = |world: &Self| {
             let members = world.members();
-            let machines = world.machines.iter().filter(|machine| members.contains(&machine.id));
-            let all: Vec<_> = machines
-                .filter_map(|machine| machine.handle.lock().as_ref()?.view().applied_index())
+            let all: Vec<_> = members
+                .iter()
+                .filter_map(|node| world.machine(*node).handle()?.view().applied_index())
                 .collect();
             let same = all.len() == members.len() && all.windows(2).all(|pair| pair[0] == pair[1]);
             if same { all.first().copied() } else { None }
         };
-        let end = self.sim.elapsed() + PHASE_TIMEOUT;
-        let mut since = (None, self.sim.elapsed());
-        while self.sim.elapsed() < end {
+        let end = clock::now() + PHASE_TIMEOUT;
+        let mut since = (None, clock::now());
+        while clock::now() < end {
             let now = applied(self);
             if now != since.0 || now.is_none() {
-                since = (now, self.sim.elapsed());
-            } else if self.sim.elapsed().saturating_sub(since.1) >= STABLE_PERIOD {
+                since = (now, clock::now());
+            } else if clock::now().saturating_sub(since.1) >= STABLE_PERIOD {
                 return Ok(true);
             }
             self.step()?;
@@ -199,23 +234,24 @@ impl World {
 
     pub(super) fn evidence(&self, majorities: Vec<Interval>) -> Evidence {
         let mut evidence = Evidence {
-            record: self.history.take(),
-            latency_max: self.topology.latency_max,
-            voters: self.voters.clone(),
-            removed: self.removed.clone(),
-            backups: self.backups.iter().map(check_restore).collect(),
+            record: self.log.take(),
+            latency_max: self.workload.topology.latency_max,
+            voters: self.workload.voters.clone(),
+            removed: self.workload.removed.clone(),
+            backups: self.workload.backups.iter().map(check_restore).collect(),
             majorities,
-            rebuilt: self.rebuilt.clone(),
-            survivors: self.survivors.clone(),
+            rebuilt: self.workload.rebuilt.clone(),
+            survivors: self.workload.survivors.clone(),
             ..Evidence::default()
         };
-        let members = self.members();
-        for machine in self.machines.iter().filter(|machine| members.contains(&machine.id)) {
-            let handle = machine.handle.lock().clone();
-            match handle.map(|handle| Node::read(&handle, &evidence.record.archive)) {
+        for id in self.members() {
+            match self
+                .machine(id)
+                .inspect(|handle| Node::read(handle, &evidence.record.archive))
+            {
                 Some(Ok(node)) => evidence.nodes.push(node),
-                Some(Err(error)) => evidence.errors.push(format!("n{}: {error}", machine.id)),
-                None => evidence.errors.push(format!("n{} is not running", machine.id)),
+                Some(Err(error)) => evidence.errors.push(format!("n{id}: {error}")),
+                None => evidence.errors.push(format!("n{id} is not running")),
             }
         }
         evidence

@@ -2,29 +2,19 @@
 //!
 //! An order belongs to one process and is lost if that process dies. The operator then repeats it.
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    sync::Arc,
-    time::Duration,
-};
+use std::time::Duration;
 
-use parking_lot::Mutex;
 use raft::{Consistency, Endpoint, Error, Handle, JoinRequest};
 use statemachine::{
     ApplyOutcome, CompactHistory, Conditions, Hash, NodeId, Origin, Outcome, Request, Revision, Stamp, audit, cluster,
 };
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-use super::{
-    network::{API_PORT, RAFT_PORT, host},
-    topology::Topology,
-};
+use super::topology::{Topology, host};
 use crate::world::clock;
 
 /// Timeout for one order.
 pub const TIMEOUT: Duration = Duration::from_secs(5);
-/// Interval at which a node polls for orders.
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// History younger than this is not compacted. No client retries an older request.
 const RETENTION_MS: u64 = 8_000;
 /// Maximum lag, in entries, at which a learner is promoted.
@@ -76,82 +66,17 @@ pub struct TakenBackup {
 /// The result of an order.
 pub type OrderResult = Result<OrderOutput, String>;
 
-#[derive(Debug, Default)]
-struct Queue {
-    last_number: u64,
-    waiting: VecDeque<(u64, Order)>,
-    results: BTreeMap<u64, Option<OrderResult>>,
-}
-
-/// The order queue of one machine. Clones share it.
-#[derive(Debug, Clone, Default)]
-pub struct Orders(Arc<Mutex<Queue>>);
-
-impl Orders {
-    /// Queues an order for the running process. Returns its number.
-    pub fn submit(&self, order: Order) -> u64 {
-        let mut queue = self.0.lock();
-        queue.last_number += 1;
-        let number = queue.last_number;
-        queue.waiting.push_back((number, order));
-        queue.results.insert(number, None);
-        number
-    }
-
-    /// Returns true if the order has finished or its process has died.
-    #[must_use]
-    pub fn is_finished(&self, number: u64) -> bool {
-        self.0.lock().results.get(&number).is_none_or(Option::is_some)
-    }
-
-    /// Takes the order's result. Returns `None` if there is none, in which case the order is forgotten.
-    #[must_use]
-    pub fn take(&self, number: u64) -> Option<OrderResult> {
-        self.0.lock().results.remove(&number).flatten()
-    }
-
-    /// Drops all orders, because their process has died.
-    pub fn clear(&self) {
-        let mut queue = self.0.lock();
-        queue.waiting.clear();
-        queue.results.clear();
-    }
-
-    fn next(&self) -> Option<(u64, Order)> {
-        self.0.lock().waiting.pop_front()
-    }
-
-    fn finish(&self, number: u64, result: OrderResult) {
-        if let Some(slot) = self.0.lock().results.get_mut(&number) {
-            *slot = Some(result);
-        }
-    }
-}
-
-/// Executes orders until the future is dropped.
-pub async fn serve(orders: Orders, handle: Handle, topology: Topology) {
-    loop {
-        while let Some((number, order)) = orders.next() {
-            let (orders, handle) = (orders.clone(), handle.clone());
-            tokio::spawn(async move {
-                let result = perform(&handle, order, topology).await;
-                orders.finish(number, result);
-            });
-        }
-        sleep(POLL_INTERVAL).await;
-    }
-}
-
 /// Returns a node's addresses.
 #[must_use]
 pub fn endpoint(node: NodeId) -> Endpoint {
     Endpoint {
-        raft: format!("{}:{RAFT_PORT}", host(node)),
-        api: format!("{}:{API_PORT}", host(node)),
+        raft: host(node).raft(),
+        api: host(node).api(),
     }
 }
 
-async fn perform(handle: &Handle, order: Order, topology: Topology) -> OrderResult {
+/// Executes an order on this node.
+pub async fn perform(handle: &Handle, order: Order, topology: Topology) -> OrderResult {
     let deadline = Instant::now() + TIMEOUT;
     let describe = |error: Error| error.to_string();
     match order {

@@ -5,7 +5,10 @@
 
 use std::{io, sync::Arc, time::Duration};
 
-use raft::{Consistency, Error, Handle};
+use raft::{
+    Consistency, Error, Handle,
+    env::{BoxStream, Listen},
+};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use statemachine::{
     ApplyOutcome, Command, Conditions, Hash, NodeId, Origin, Outcome, PeerId, RecordedUnit, Request, Revision,
@@ -16,7 +19,9 @@ use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     time::Instant,
 };
-use turmoil::net::{TcpListener, TcpStream};
+
+use super::topology::host;
+use crate::world::history::PeerSnapshot;
 
 /// The label that holds a register's value.
 pub const VALUE: &str = "value";
@@ -46,19 +51,6 @@ pub enum ClientRequest {
         /// The timeout on the node.
         within_ms: u64,
     },
-}
-
-/// A peer as a read saw it.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub struct PeerSnapshot {
-    /// Version of the record.
-    pub version: u64,
-    /// ETag of the record.
-    pub etag: String,
-    /// The value of the register label.
-    pub value: Option<String>,
-    /// The status.
-    pub status: String,
 }
 
 impl From<&Peer> for PeerSnapshot {
@@ -105,7 +97,7 @@ pub enum Reply {
 ///
 /// # Errors
 /// The stream broke.
-pub async fn send<T: Serialize>(stream: &mut TcpStream, message: &T) -> io::Result<()> {
+pub async fn send<T: Serialize>(stream: &mut BoxStream, message: &T) -> io::Result<()> {
     let bytes = codec::encode(Format::Wire, message);
     let length = u32::try_from(bytes.len()).map_err(io::Error::other)?;
     stream.write_all(&[&length.to_be_bytes()[..], &bytes].concat()).await
@@ -115,7 +107,7 @@ pub async fn send<T: Serialize>(stream: &mut TcpStream, message: &T) -> io::Resu
 ///
 /// # Errors
 /// The stream broke or ended, or the frame cannot be decoded.
-pub async fn receive<T: DeserializeOwned>(stream: &mut TcpStream) -> io::Result<T> {
+pub async fn receive<T: DeserializeOwned>(stream: &mut BoxStream) -> io::Result<T> {
     let length = stream.read_u32().await? as usize;
     if length > FRAME_BYTES_MAX {
         return Err(io::Error::new(
@@ -128,17 +120,19 @@ pub async fn receive<T: DeserializeOwned>(stream: &mut TcpStream) -> io::Result<
     codec::decode(Format::Wire, &bytes).map_err(io::Error::other)
 }
 
+/// Returns the address at which a node serves this protocol.
+pub fn address(node: NodeId) -> String {
+    format!("{}:7300", host(node))
+}
+
 /// Serves clients until the future is dropped.
-pub async fn serve(listener: TcpListener, handle: Handle) {
-    loop {
-        match listener.accept().await {
-            Ok((stream, _)) => drop(tokio::spawn(serve_connection(stream, handle.clone()))),
-            Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
-        }
+pub async fn serve(mut listener: Box<dyn Listen>, handle: Handle) {
+    while let Ok((stream, _)) = listener.accept().await {
+        tokio::spawn(serve_connection(stream, handle.clone()));
     }
 }
 
-async fn serve_connection(mut stream: TcpStream, handle: Handle) {
+async fn serve_connection(mut stream: BoxStream, handle: Handle) {
     while let Ok(request) = receive(&mut stream).await {
         let reply = handle_request(&handle, request).await;
         if send(&mut stream, &reply).await.is_err() {

@@ -9,14 +9,10 @@ use rand::Rng;
 use statemachine::NodeId;
 
 use super::{
-    PHASE_TIMEOUT, World,
-    evidence::RebuildResult,
-    faults::Effect,
-    invariants::rebuild_timeout,
-    network::host,
-    node::{LOG_ENTRIES, Machine},
-    schedule::ConcurrentFault,
+    PHASE_TIMEOUT, World, evidence::RebuildResult, faults::Effect, invariants::rebuild_timeout,
+    schedule::ConcurrentFault, topology::host,
 };
+use crate::world::{clock, machine::LOG_ENTRIES};
 
 /// Number of entries by which the log must grow during a transfer. It exceeds the normal retention.
 const LOG_GROWTH_MIN: u64 = 2 * LOG_ENTRIES;
@@ -29,7 +25,7 @@ const FAULT_DELAY_MAX_MS: u64 = 500;
 
 /// The condition that ends the throttling of snapshots.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum ThrottleEnd {
+pub(super) enum ThrottleEnd {
     /// The log has outgrown the snapshot.
     Outgrown,
     /// The concurrent fault is over.
@@ -49,7 +45,7 @@ struct Transfer {
 }
 
 /// The snapshots that are sent to a node while it is rebuilt.
-pub(crate) struct Transfers {
+pub(super) struct Transfers {
     node: NodeId,
     until: ThrottleEnd,
     current: Option<Transfer>,
@@ -59,20 +55,16 @@ pub(crate) struct Transfers {
 
 impl World {
     /// Replaces the disks of a node, and waits until it votes again and follows.
-    pub(crate) fn rebuild(
+    pub(super) fn rebuild(
         &mut self,
         node: NodeId,
         others_down: bool,
         concurrent: Option<ConcurrentFault>,
         duration: Duration,
     ) -> Effect {
-        let Some(machine) = self.machine(node) else {
-            return Ok((false, "no such node".to_owned()));
-        };
-        self.stop(&machine);
-        machine.replace_disks();
-        self.run_until(PHASE_TIMEOUT, |world| world.leader().is_some())?;
-        self.transfers = Some(Transfers {
+        self.machine_mut(node).wipe();
+        self.wait_for(PHASE_TIMEOUT, |world| world.leading_node().is_some())?;
+        self.workload.transfers = Some(Transfers {
             node,
             // The log cannot grow while other nodes are down, because there is no quorum.
             until: if others_down {
@@ -84,9 +76,10 @@ impl World {
             outgrown: 0,
         });
         self.throttle_transfers();
-        self.sim.bounce(host(node));
-        let begun = self.run_until(PHASE_TIMEOUT, |world| {
+        self.power_on(&[host(node)])?;
+        let begun = self.wait_for(PHASE_TIMEOUT, |world| {
             world
+                .workload
                 .transfers
                 .as_ref()
                 .is_some_and(|transfers| transfers.current.is_some())
@@ -101,25 +94,28 @@ impl World {
         let fault_effect = concurrent
             .map(|concurrent| self.inject_concurrent(concurrent, Some(node), duration))
             .transpose()?;
-        if let Some(transfers) = self.transfers.as_mut().filter(|_| others_down) {
+        if let Some(transfers) = self.workload.transfers.as_mut().filter(|_| others_down) {
             transfers.until = ThrottleEnd::Ended;
         }
 
-        let from = self.sim.elapsed();
-        let caught_up = self.run_until(rebuild_timeout(self.topology.latency_max), |world| {
-            let leader = world.leader().and_then(|leader| world.machine(leader));
-            leader.is_some_and(|leader| has_caught_up(&machine, last_index(&leader)))
+        let from = clock::now();
+        let caught_up = self.wait_for(rebuild_timeout(self.workload.topology.latency_max), |world| {
+            let leader = world.leading_node().and_then(|leader| world.status(leader));
+            world
+                .status(node)
+                .zip(leader)
+                .is_some_and(|(own, leader)| has_caught_up(&own, &leader))
         })?;
-        let took = caught_up.then(|| self.sim.elapsed().saturating_sub(from));
-        self.rebuilt.push(RebuildResult {
+        let took = caught_up.then(|| clock::now().saturating_sub(from));
+        self.workload.rebuilt.push(RebuildResult {
             node,
             from,
             duration: took,
         });
-        self.links.limit_bandwidth(node, None);
-        let outgrown = self.transfers.take().map_or(0, |transfers| transfers.outgrown);
+        *self.network.bandwidth(host(node)).lock() = None;
+        let outgrown = self.workload.transfers.take().map_or(0, |transfers| transfers.outgrown);
         for other in &down {
-            self.sim.bounce(host(*other));
+            self.power_on(&[host(*other)])?;
         }
 
         let mut effect = match took {
@@ -139,10 +135,15 @@ impl World {
     }
 
     /// Throttles the snapshots that are sent to the node.
-    pub(crate) fn throttle_transfers(&mut self) {
-        let leader = self.leader().and_then(|leader| self.machine(leader));
-        let Some(transfers) = &mut self.transfers else { return };
-        let status = leader.and_then(|leader| Some(leader.handle.lock().as_ref()?.status()));
+    pub(super) fn throttle_transfers(&mut self) {
+        let status = self
+            .workload
+            .transfers
+            .as_ref()
+            .and_then(|_| self.status(self.leading_node()?));
+        let Some(transfers) = &mut self.workload.transfers else {
+            return;
+        };
         let member = status.as_ref().and_then(|status| {
             let mut members = status.members.iter();
             members.find(|member| member.node == transfers.node)
@@ -159,23 +160,20 @@ impl World {
             (_, Some(_)) => None,
             (_, None) => (transfers.until != ThrottleEnd::Ended).then_some(BYTES_PER_S),
         };
-        self.links.limit_bandwidth(transfers.node, bandwidth);
+        *self.network.bandwidth(host(transfers.node)).lock() = bandwidth;
     }
 
     /// Kills voters other than the leader and `node`, leaving exactly a majority that includes `node`.
     fn stop_others(&mut self, node: NodeId) -> Vec<NodeId> {
-        let leader = self.leader();
-        let spare = self.voters.len() - (self.voters.len() / 2 + 1);
-        let others = self.voters.iter().copied();
+        let leader = self.leading_node();
+        let spare = self.workload.voters.len() - (self.workload.voters.len() / 2 + 1);
+        let others = self.workload.voters.iter().copied();
         let others: Vec<_> = others
             .filter(|other| *other != node && Some(*other) != leader)
             .take(spare)
             .collect();
-        let machines: Vec<_> = others.iter().filter_map(|other| self.machine(*other)).collect();
-        for machine in machines {
-            self.stop(&machine);
-            machine.log.process_death();
-            machine.state.process_death();
+        for other in &others {
+            self.machine_mut(*other).kill();
         }
         others
     }
@@ -210,16 +208,7 @@ impl Transfers {
 
 /// Returns true if a node votes and lacks only the last few entries. An outgrown snapshot alone does not get it that
 /// far.
-fn has_caught_up(machine: &Machine, last: u64) -> bool {
-    let handle = machine.handle.lock().clone();
-    handle.is_some_and(|handle| {
-        let status = handle.status();
-        let applied = status.applied_index.unwrap_or(0);
-        status.initialized && !status.recovering && applied + LOG_ENTRIES / 5 >= last
-    })
-}
-
-fn last_index(machine: &Machine) -> u64 {
-    let handle = machine.handle.lock().clone();
-    handle.and_then(|handle| handle.status().last_log_index).unwrap_or(0)
+fn has_caught_up(own: &Status, leader: &Status) -> bool {
+    let (applied, last) = (own.applied_index.unwrap_or(0), leader.last_log_index.unwrap_or(0));
+    own.initialized && !own.recovering && applied + LOG_ENTRIES / 5 >= last
 }

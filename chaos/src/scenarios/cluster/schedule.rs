@@ -91,6 +91,8 @@ pub enum CutDirection {
 pub enum Kind {
     /// A process dies, but its machine keeps running.
     Kill(Target),
+    /// The leader's process stands still, and then goes on.
+    PauseLeader,
     /// A machine loses power, and with it all unsynced writes.
     PowerLoss(Target),
     /// All machines lose power at once.
@@ -123,6 +125,7 @@ impl Kind {
             Self::Partition(Target::Leader) => "partition-leader",
             Self::OneWay(_, CutDirection::Out) => "partition-outgoing",
             Self::OneWay(_, CutDirection::In) => "partition-incoming",
+            Self::PauseLeader => "pause-leader",
             Self::Partial => "partition-partial",
             Self::HoldLeader => "hold-leader",
             Self::Links(fault) => fault.name(),
@@ -147,6 +150,7 @@ impl Kind {
             | Self::Partition(_)
             | Self::OneWay(..)
             | Self::Partial
+            | Self::PauseLeader
             | Self::HoldLeader
             | Self::Links(_) => None,
         }
@@ -169,6 +173,7 @@ impl Kind {
                 ))
             }
             Self::PowerLossOfAll => 300..longest(false),
+            Self::PauseLeader => 300..longest(true),
             // These draw the time of each link themselves.
             Self::HoldLeader | Self::Links(_) => 0..1,
             // Long enough to check that the majority makes progress.
@@ -205,6 +210,7 @@ impl fmt::Display for Kind {
             | Self::PowerLossOfAll
             | Self::Partition(Target::Leader)
             | Self::Partial
+            | Self::PauseLeader
             | Self::HoldLeader
             | Self::Links(_)
             | Self::Change(Change::Join | Change::Promote | Change::Transfer | Change::Compact, _) => Ok(()),
@@ -266,7 +272,7 @@ impl Schedule {
             };
             kinds.push(more);
         }
-        kinds.push(Kind::HoldLeader);
+        kinds.extend([Kind::HoldLeader, Kind::PauseLeader]);
         let impairments = [[Kind::HoldLeader].as_slice(), &LinkFault::ALL.map(Kind::Links)].concat();
         kinds.extend(impairments.choose_multiple(&mut rng, 2));
         kinds.shuffle(&mut rng);
@@ -280,6 +286,7 @@ impl Schedule {
                 | Kind::Partition(_)
                 | Kind::OneWay(..)
                 | Kind::Partial
+                | Kind::PauseLeader
                 | Kind::HoldLeader => 1_000..2_500,
             };
             Fault {
@@ -407,6 +414,7 @@ mod tests {
                 "partition",
                 "partition-leader",
                 "hold-leader",
+                "pause-leader",
             ] {
                 assert!(words.contains(&required), "seed {seed} lacks {required}: {words:?}");
             }

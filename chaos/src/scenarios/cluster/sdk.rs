@@ -1,27 +1,18 @@
 //! A client that uses the real SDK to call the nodes' API over simulated connections.
 
-use std::{sync::Arc, time::Duration};
+use std::time::Duration;
 
-use api_client::{
-    Answer, BoxStream, CallOptions, Client, Connect, ConnectError, Consistency, Endpoint, Entropy, Stage,
-};
-use futures::{FutureExt, future::BoxFuture};
-use parking_lot::Mutex;
+use api_client::{Answer, Builder, CallOptions, Client, Consistency, Endpoint};
 use proto::v1;
-use raft::env::Clock;
-use rand::{Rng, RngCore, rngs::StdRng};
+use rand::{Rng, rngs::StdRng};
 use statemachine::{NodeId, REJECTION_CODES, Revision};
-use turmoil::net::TcpStream;
 
 use super::{
-    network::{API_PORT, CLUSTER, host, node_of},
-    port::{PeerSnapshot, VALUE},
+    port::VALUE,
     session::CallResult,
+    topology::{CLUSTER, host},
 };
-use crate::world::{
-    clock::SimClock,
-    history::{Call, Outcome},
-};
+use crate::world::history::{Call, Outcome, PeerSnapshot};
 
 /// Timeout for a command, over all its attempts.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(4);
@@ -40,12 +31,9 @@ impl Session {
     ///
     /// # Errors
     /// The SDK rejects the endpoints, which is a bug in the simulation.
-    pub fn new(mut rng: StdRng, nodes: impl Iterator<Item = NodeId>) -> Result<Self, api_client::Error> {
+    pub fn new(builder: Builder, rng: StdRng, nodes: impl Iterator<Item = NodeId>) -> Result<Self, api_client::Error> {
         let nodes: Vec<_> = nodes.collect();
-        let client = builder(&mut rng, &nodes, API_PORT)
-            .timeout(COMMAND_TIMEOUT)
-            .attempt_timeout(READ_TIMEOUT)
-            .build()?;
+        let client = builder.timeout(COMMAND_TIMEOUT).attempt_timeout(READ_TIMEOUT).build()?;
         Ok(Self { client, rng, nodes })
     }
 
@@ -142,7 +130,7 @@ impl Session {
         let options = CallOptions {
             timeout: Some(READ_TIMEOUT),
             consistency: Some(consistency),
-            only: endpoint(node),
+            only: host(node).endpoint().ok(),
             ..CallOptions::default()
         };
         let request = v1::GetPeerRequest { id: peer.to_owned() };
@@ -171,20 +159,6 @@ impl Session {
             },
         }
     }
-}
-
-/// Returns a builder for a client that connects to this port of the nodes.
-pub(crate) fn builder(rng: &mut StdRng, nodes: &[NodeId], port: u16) -> api_client::Builder {
-    let endpoints = nodes.iter().copied().filter_map(endpoint).collect();
-    Client::builder(endpoints, Arc::new(SimConnect { port })).entropy(entropy(rng))
-}
-
-/// Returns seeded randomness and simulated wall time for a client.
-pub(crate) fn entropy(rng: &mut StdRng) -> Arc<dyn Entropy> {
-    Arc::new(SimEntropy {
-        clock: SimClock::ahead_by(Arc::default()),
-        rng: Mutex::new(rand::SeedableRng::seed_from_u64(rng.next_u64())),
-    })
 }
 
 fn command_result(result: api_client::Result<Answer<v1::Peer>>) -> CallResult {
@@ -222,47 +196,7 @@ fn describe(error: &api_client::Error) -> String {
     format!("{}: {}", error.code(), error.detail())
 }
 
-fn endpoint(node: NodeId) -> Option<Endpoint> {
-    format!("https://{}:{API_PORT}", host(node)).parse().ok()
-}
-
 fn node_at(endpoint: &str) -> Option<NodeId> {
     let endpoint: Endpoint = endpoint.parse().ok()?;
-    node_of(endpoint.host())
-}
-
-struct SimConnect {
-    port: u16,
-}
-
-impl Connect for SimConnect {
-    fn connect(&self, endpoint: &Endpoint) -> BoxFuture<'static, Result<BoxStream, ConnectError>> {
-        let (host, port) = (endpoint.host().to_owned(), self.port);
-        async move {
-            match TcpStream::connect((host, port)).await {
-                Ok(stream) => Ok(Box::new(stream) as BoxStream),
-                Err(error) => Err(ConnectError {
-                    stage: Stage::Network,
-                    detail: error.to_string(),
-                }),
-            }
-        }
-        .boxed()
-    }
-}
-
-/// Seeded randomness and simulated time.
-struct SimEntropy {
-    clock: SimClock,
-    rng: Mutex<StdRng>,
-}
-
-impl Entropy for SimEntropy {
-    fn random(&self) -> u64 {
-        self.rng.lock().next_u64()
-    }
-
-    fn wall_ms(&self) -> u64 {
-        self.clock.wall_ms()
-    }
+    endpoint.host().rsplit_once('-')?.1.parse().ok()
 }

@@ -1,18 +1,17 @@
 //! The direct client: node selection, retries, and the classification of timeouts.
 
-use std::{collections::BTreeMap, io, time::Duration};
+use std::{collections::BTreeMap, io, sync::Arc, time::Duration};
 
+use raft::env::BoxStream;
 use rand::{Rng, rngs::StdRng};
 use statemachine::{Command, Conditions, NodeId, Origin, PeerId};
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use turmoil::net::TcpStream;
 
 use super::{
-    network::{CLIENT_PORT, host},
     port::{self, ClientRequest, CommandOutcome, Reply},
     topology::Topology,
 };
-use crate::world::history::Outcome;
+use crate::world::{clock::millis, history::Outcome, network::Dialer};
 
 /// Timeout for one attempt.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -23,7 +22,8 @@ const BACKOFF_MS: u64 = 20;
 
 /// A client's connections and its leader hint.
 pub struct Session {
-    streams: BTreeMap<NodeId, TcpStream>,
+    streams: BTreeMap<NodeId, BoxStream>,
+    dialer: Arc<Dialer>,
     leader: NodeId,
     /// The node that gets every attempt, if there is one.
     pinned: Option<NodeId>,
@@ -44,8 +44,9 @@ pub struct CallResult {
 impl Session {
     /// Creates a session. It connects on demand.
     #[must_use]
-    pub fn new(rng: StdRng, topology: Topology) -> Self {
+    pub fn new(rng: StdRng, topology: Topology, dialer: Arc<Dialer>) -> Self {
         Self {
+            dialer,
             streams: BTreeMap::new(),
             leader: NodeId(1),
             pinned: None,
@@ -66,7 +67,7 @@ impl Session {
             origin: Box::new(origin.clone()),
             conditions: conditions.clone(),
             command: Box::new(command.clone()),
-            within_ms: ms(ATTEMPT_TIMEOUT),
+            within_ms: millis(ATTEMPT_TIMEOUT),
         };
         self.run(&request, |session| session.leader).await
     }
@@ -76,7 +77,7 @@ impl Session {
         let request = ClientRequest::Read {
             peer: peer.clone(),
             linearizable,
-            within_ms: ms(ATTEMPT_TIMEOUT),
+            within_ms: millis(ATTEMPT_TIMEOUT),
         };
         self.run(&request, Self::random_node).await
     }
@@ -162,12 +163,9 @@ impl Session {
         let mut stream = match self.streams.remove(&node) {
             Some(stream) => stream,
             None => {
-                let connect = TcpStream::connect((host(node), CLIENT_PORT));
-                let connected = timeout(Duration::from_millis(500), connect).await;
-                connected
-                    .map_err(io::Error::from)
-                    .flatten()
-                    .map_err(|error| (error, false))?
+                let connected = timeout(Duration::from_millis(500), self.dialer.open(&port::address(node))).await;
+                let connected = connected.map_err(io::Error::from).flatten();
+                Box::new(connected.map_err(|error| (error, false))?.0)
             }
         };
         port::send(&mut stream, request).await.map_err(|error| (error, true))?;
@@ -196,8 +194,4 @@ impl Session {
             }
         }
     }
-}
-
-fn ms(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

@@ -11,8 +11,8 @@ use raft::{
 };
 use statemachine::{ClusterId, Epoch, MeshId, NodeId, Origin, TimelineId};
 
-use super::network::{CLUSTER, MESH};
-use crate::world::clock;
+use super::topology::CLUSTER;
+use crate::world::{clock, layout::MESH};
 
 /// The result of recovering one copy.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -5,7 +5,10 @@ use std::{ops::RangeInclusive, time::Duration};
 use rand::{Rng, rngs::StdRng};
 use statemachine::NodeId;
 
-use crate::world::random::rng;
+use crate::world::{
+    layout::{Host, Region::East},
+    random::rng,
+};
 
 /// The longest latency between near nodes, each way, in ms.
 const NEAR_MS: RangeInclusive<u64> = 2..=20;
@@ -16,8 +19,20 @@ const FAR_MS_MIN: u64 = 20;
 /// Maximum jitter of a link.
 const JITTER_MS_MAX: u64 = 50;
 
+/// The name of the one cluster.
+pub const CLUSTER: &str = East.name();
+/// The host of the clients and peers that use the SDK. Faults of links also hit it.
+pub const SDK_HOST: Host = Host::Clients(East);
+/// The host of the clients that call consensus directly.
+pub const DIRECT_HOST: Host = Host::Operator;
+
+/// Returns the host of a node.
+pub fn host(node: NodeId) -> Host {
+    Host::Node(East, node.0)
+}
+
 /// The initial layout of a cluster. One spare machine joins later.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Topology {
     /// Number of voters.
     pub voters: u64,

@@ -24,15 +24,14 @@ use tokio::{
     time::sleep,
 };
 
-use super::{network::CLUSTER, port::VALUE, sdk, session::Session, topology::Topology};
+use super::{port::VALUE, sdk, session::Session, topology::CLUSTER};
 use crate::world::{
     clock,
     history::{Call, History, Outcome},
+    layout::CLIENTS,
     random::rng,
 };
 
-/// Number of clients.
-pub const CLIENTS: u64 = 4;
 /// The number of the client that performs probes. It is odd, so that client does not use the SDK.
 pub const PROBER: u64 = CLIENTS + 1;
 /// The peers that all clients write and read.
@@ -63,7 +62,7 @@ pub struct Probe {
 }
 
 /// A client's access path to the cluster.
-enum Access {
+pub enum Access {
     /// Directly to consensus. Every response includes the audit chain.
     Direct(Box<Session>),
     /// The API, through the SDK.
@@ -86,24 +85,9 @@ pub struct Client {
 }
 
 impl Client {
-    /// Creates the client with this number. Every second client uses the SDK.
-    ///
-    /// # Errors
-    /// The SDK cannot be set up, which is a bug in the simulation.
-    pub fn new(
-        number: u64,
-        topology: Topology,
-        seed: u64,
-        history: History,
-        signals: Signals,
-    ) -> Result<Self, api_client::Error> {
-        let random = rng(seed, 0x2000 + number);
-        let access = if number.is_multiple_of(2) {
-            Access::Api(Box::new(sdk::Session::new(random, topology.nodes())?))
-        } else {
-            Access::Direct(Box::new(Session::new(random, topology)))
-        };
-        Ok(Self {
+    /// Creates the client with this number.
+    pub fn new(number: u64, access: Access, seed: u64, history: History, signals: Signals) -> Self {
+        Self {
             name: format!("c{number}"),
             rng: rng(seed, 0x1000 + number),
             access,
@@ -112,13 +96,7 @@ impl Client {
             count: 0,
             own: VecDeque::new(),
             etags: BTreeMap::new(),
-        })
-    }
-
-    /// Returns true if it calls the API through the SDK.
-    #[must_use]
-    pub fn uses_sdk(&self) -> bool {
-        matches!(self.access, Access::Api(_))
+        }
     }
 
     /// Runs until the stop signal. The first client creates the registers, and the others wait for them.

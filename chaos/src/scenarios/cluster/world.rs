@@ -1,30 +1,39 @@
-//! The simulated world: time, machines, links, and the observations made at each step.
+//! One cluster in the world, and the observations that its invariants need from each step.
 
-use std::{collections::BTreeSet, error::Error, sync::Arc, sync::atomic::Ordering, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::atomic::Ordering,
+    time::Duration,
+};
 
-use futures::future::{try_join, try_join_all};
-use rand::{Rng, rngs::StdRng};
+use node::Config;
+use raft::{Handle, Status, env::Transport};
+use rand::Rng;
 use statemachine::NodeId;
-use tokio::sync::mpsc;
-use turmoil::Sim;
+use tokio::sync::{broadcast::error::RecvError, mpsc};
 
 use super::{
-    Options, PHASE_TIMEOUT,
+    PHASE_TIMEOUT, World,
     evidence::RebuildResult,
     majority,
-    network::{Links, host},
-    node::Machine,
     orders::TakenBackup,
+    port,
     rebuild::Transfers,
     schedule::Target,
+    sdk,
     single::{self, RecoveryResult},
-    topology::Topology,
-    workload::{CLIENTS, Client, PROBER, Probe, Signals},
+    topology::{DIRECT_HOST, SDK_HOST, Topology, host},
+    workload::{Probe, Signals},
 };
-use crate::world::{clock, history::History, random::rng};
+use crate::world::{
+    Result, clock,
+    history::History,
+    layout::{Layout, Region::East, client_uri},
+    machine::{Machine, Tuning, shorten_logs},
+    random::rng,
+    simulation::Workload,
+};
 
-/// The simulated time of one step. Inside a step, a host's timers still fire at their own millisecond.
-const TICK: Duration = Duration::from_millis(2);
 /// Interval at which the disks' latency changes.
 const DISK_CHANGE_INTERVAL: Duration = Duration::from_millis(400);
 /// Interval between checks for a majority.
@@ -34,174 +43,128 @@ const FAR_ROUND_TRIP: Duration = Duration::from_millis(40);
 /// A node whose applied index jumps by this much has installed a snapshot.
 const SNAPSHOT_JUMP: u64 = 100;
 
-/// More probes than one run has.
-const PROBES_QUEUED_MAX: usize = 8;
-
-/// The machines of a world.
-pub(crate) struct Layout {
-    pub(crate) topology: Topology,
-    /// The nodes that get a machine.
-    pub(crate) nodes: Vec<NodeId>,
-    /// The number of data-plane peers that the nodes accept.
-    pub(crate) peers: u16,
-    /// The simulated time of one step.
-    pub(crate) tick: Duration,
+/// The scenario's state.
+#[derive(Default)]
+pub(crate) struct Cluster {
+    pub(super) topology: Topology,
+    pub(super) signals: Signals,
+    /// Orders for the probing client. Dropping the sender stops it.
+    pub(super) probes: Option<mpsc::Sender<Probe>>,
+    /// The voters after the last acknowledged change.
+    pub(super) voters: BTreeSet<NodeId>,
+    /// The new voters, while a membership change is in progress.
+    pub(super) voters_next: Option<BTreeSet<NodeId>>,
+    pub(super) removed: Vec<(NodeId, Duration)>,
+    pub(super) backups: Vec<TakenBackup>,
+    pub(super) rebuilt: Vec<RebuildResult>,
+    /// Set while a node is rebuilt.
+    pub(super) transfers: Option<Transfers>,
+    pub(super) majority: majority::Tracker,
+    /// Per machine: the number of the last process whose observation has begun.
+    lives: BTreeMap<NodeId, u64>,
+    /// Per machine: the number of state store syncs, and the applied index at the last one.
+    flushed: BTreeMap<u64, (u64, u64)>,
+    pub(super) survivors: Vec<RecoveryResult>,
+    /// Number of log pages lost in power cuts.
+    pub(super) pages_lost: u64,
 }
 
-/// A running simulation: machines, links, clients and their history.
-pub(crate) struct World {
-    pub(crate) sim: Sim<'static>,
-    pub(crate) topology: Topology,
-    pub(crate) machines: Vec<Arc<Machine>>,
-    pub(crate) links: Arc<Links>,
-    pub(crate) history: History,
-    pub(crate) signals: Signals,
-    /// Orders for the probing client. Dropping the sender stops it.
-    pub(crate) probes: Option<mpsc::Sender<Probe>>,
-    pub(crate) rng: StdRng,
-    pub(crate) clients_ended: bool,
-    pub(crate) next_disk_change: Duration,
-    /// The voters after the last acknowledged change.
-    pub(crate) voters: BTreeSet<NodeId>,
-    /// The new voters, while a membership change is in progress.
-    pub(crate) voters_next: Option<BTreeSet<NodeId>>,
-    pub(crate) removed: Vec<(NodeId, Duration)>,
-    pub(crate) backups: Vec<TakenBackup>,
-    pub(crate) rebuilt: Vec<RebuildResult>,
-    /// Set while a node is rebuilt.
-    pub(crate) transfers: Option<Transfers>,
-    pub(crate) majority: majority::Tracker,
-    pub(crate) next_check: Duration,
-    /// Per machine: the number of state store syncs, and the applied index at the last one.
-    pub(crate) flushed: Vec<(u64, u64)>,
-    pub(crate) survivors: Vec<RecoveryResult>,
-    /// Number of log pages lost in power cuts.
-    pub(crate) pages_lost: u64,
+impl Workload for Cluster {
+    /// Records nodes that stop, because a removed one has to. Adds the recorders and the direct port to a new process.
+    fn observe(world: &mut World) -> Result {
+        for machine in &mut world.machines {
+            let (node, life) = (NodeId(machine.node), machine.incarnation.life);
+            let failure = machine.instruments.lock().failure.take();
+            if let Some(why) = failure {
+                world.log.record_stop(node, &why, machine.instruments.lock().is_removed);
+                machine.kill();
+            } else if let (Some(process), Some(handle)) = (&machine.process, machine.handle())
+                && world.workload.lives.insert(node, life) != Some(life)
+            {
+                let (uri, address) = (machine.host.uri(), port::address(node));
+                let listener = world.network.listen(machine.host, uri, address, Transport::H2);
+                process.spawn(record_publications(handle.clone(), life, world.log.clone()));
+                process.spawn(record_leadership(handle.clone(), world.log.clone()));
+                process.spawn(port::serve(listener, handle));
+            }
+        }
+        Ok(())
+    }
+
+    fn step(world: &mut World) -> Result {
+        let is_due = |interval: Duration| clock::now().as_millis().is_multiple_of(interval.as_millis());
+        if is_due(DISK_CHANGE_INTERVAL) {
+            world.vary_disk_latency();
+        }
+        if is_due(CHECK_INTERVAL) {
+            let has_majority = world.workload.signals.ready.load(Ordering::Relaxed) && world.has_majority();
+            world.workload.majority.record(clock::now(), has_majority);
+            world.throttle_transfers();
+        }
+        world.recover_copies();
+        Ok(())
+    }
 }
 
 impl World {
-    pub(crate) fn new(options: Options) -> Self {
-        let Options { seed } = options;
-        let topology = Topology::of(seed);
-        let layout = Layout {
+    /// Starts the founders and the spare machines, without clients. `tick` must divide [`CHECK_INTERVAL`].
+    pub(crate) fn start(seed: u64, topology: Topology, spares: u64, tick: Duration) -> Result<Self> {
+        let layout = Layout([topology.voters + spares, 0, 0]);
+        let cluster = || Cluster {
             topology,
-            nodes: topology.nodes().collect(),
-            peers: 0,
-            tick: TICK,
-        };
-        let mut world = Self::without_clients(seed, layout);
-        let (sender, probes) = mpsc::channel(PROBES_QUEUED_MAX);
-        world.probes = Some(sender);
-        let client = |number| Client::new(number, topology, seed, world.history.clone(), world.signals.clone());
-        // Every host costs time in every step. Only SDK clients need their own, because it gives them their identity.
-        let (prober, mut direct) = (client(PROBER), Vec::new());
-        for number in 1..=CLIENTS {
-            let client = client(number);
-            if client.as_ref().is_ok_and(Client::uses_sdk) {
-                world
-                    .sim
-                    .client(format!("c{number}"), async move { Ok(client?.run().await?) });
-            } else {
-                direct.push(client);
-            }
-        }
-        world.sim.client("direct", async move {
-            let direct = direct.into_iter().collect::<Result<Vec<_>, _>>()?;
-            let direct = try_join_all(direct.into_iter().map(Client::run));
-            try_join(direct, prober?.run_probes(probes)).await?;
-            Ok(())
-        });
-        world
-    }
-
-    pub(crate) fn without_clients(seed: u64, layout: Layout) -> Self {
-        let Layout {
-            topology,
-            nodes,
-            peers,
-            tick,
-        } = layout;
-        let mut rng = rng(seed, u64::from_be_bytes(*b"network."));
-        let mut sim = turmoil::Builder::new()
-            .rng_seed(seed)
-            .epoch(std::time::UNIX_EPOCH + Duration::from_millis(clock::EPOCH_MS))
-            .simulation_duration(Duration::from_secs(86_400))
-            .tick_duration(tick)
-            .min_message_latency(Duration::from_millis(1))
-            .max_message_latency(topology.client_latency_max())
-            .tcp_capacity(4096)
-            .enable_random_order()
-            .build();
-        let (history, links, signals) = (History::default(), Arc::new(Links::default()), Signals::default());
-        let machine = |id| Arc::new(Machine::new(id, topology, seed, links.clone(), history.clone()).with_peers(peers));
-        let machines: Vec<_> = nodes.into_iter().map(machine).collect();
-        for machine in &machines {
-            let software = machine.clone();
-            sim.host(host(machine.id), move || software.clone().run());
-        }
-        if topology.is_far() {
-            for (a, b) in topology.pairs() {
-                let (shortest, longest) = topology.far_link(&mut rng);
-                sim.set_link_latency(host(a), host(b), shortest);
-                sim.set_link_max_message_latency(host(a), host(b), longest);
-            }
-        }
-        Self {
-            sim,
-            topology,
-            flushed: vec![(0, 0); machines.len()],
-            machines,
-            links,
-            history,
-            signals,
-            probes: None,
-            rng,
-            clients_ended: false,
-            next_disk_change: Duration::ZERO,
             voters: topology.founders().collect(),
-            voters_next: None,
-            removed: Vec::new(),
-            backups: Vec::new(),
-            rebuilt: Vec::new(),
-            transfers: None,
-            majority: majority::Tracker::default(),
-            next_check: Duration::ZERO,
-            survivors: Vec::new(),
-            pages_lost: 0,
+            ..Cluster::default()
+        };
+        let mut world = Self::new(
+            seed,
+            layout,
+            Tuning {
+                tick,
+                configure,
+                spares,
+            },
+            cluster,
+        )?;
+        let near = (Duration::from_millis(1), topology.client_latency_max());
+        for (a, b) in topology.pairs() {
+            let (shortest, longest) = if topology.is_far() {
+                topology.far_link(&mut world.rng)
+            } else {
+                near
+            };
+            world.network.set_latency(host(a), host(b), shortest..=longest);
         }
+        for node in layout.servers() {
+            world.network.set_latency(node, SDK_HOST, near.0..=near.1);
+            world.network.set_latency(node, DIRECT_HOST, near.0..=near.1);
+        }
+        world.power_on(&layout.servers())?;
+        Ok(world)
     }
 
-    pub(crate) fn step(&mut self) -> Result<(), Box<dyn Error>> {
-        if self.sim.elapsed() >= self.next_disk_change {
-            self.next_disk_change = self.sim.elapsed() + DISK_CHANGE_INTERVAL;
-            self.vary_disk_latency();
-        }
-        self.links.impairments.step(self.sim.elapsed());
-        self.clients_ended = self.sim.step()?;
-        if self.sim.elapsed() >= self.next_check {
-            self.next_check = self.sim.elapsed() + CHECK_INTERVAL;
-            let has_majority = self.signals.ready.load(Ordering::Relaxed) && self.has_majority();
-            self.majority.record(self.sim.elapsed(), has_majority);
-            self.throttle_transfers();
-        }
-        self.recover_copies();
-        Ok(())
+    /// Returns an SDK session for the client with this number.
+    pub(super) fn sdk_session(&mut self, number: u64) -> Result<sdk::Session> {
+        let builder = self.client_builder(SDK_HOST, client_uri(&format!("c{number}")), East)?;
+        let (rng, nodes) = (rng(self.rng.random(), number), self.members().into_iter());
+        Ok(self.clients.enter(|| sdk::Session::new(builder, rng, nodes))?)
     }
 
     /// Returns true if a majority of the voters could serve: they are running, not recovering, not short of space, and
     /// connected.
     fn has_majority(&self) -> bool {
-        let healthy = |machine: &&Arc<Machine>| {
-            let handle = machine.handle.lock().clone();
-            let status = handle.map(|handle| handle.status());
-            status.is_some_and(|status| !status.recovering) && !machine.space.is_nearly_full()
-        };
-        let healthy: Vec<_> = self.machines.iter().filter(healthy).map(|machine| machine.id).collect();
-        let voters: Vec<_> = std::iter::once(&self.voters)
-            .chain(&self.voters_next)
+        let mut healthy = self.members();
+        healthy.retain(|node| {
+            let machine = self.machine(*node);
+            machine.process.as_ref().is_some_and(|process| process.pause.is_none())
+                && self.status(*node).is_some_and(|status| !status.recovering)
+                && !machine.space.is_nearly_full()
+        });
+        let works = |from, to| self.network.works((host(from), host(to)));
+        let voters: Vec<_> = std::iter::once(&self.workload.voters)
+            .chain(&self.workload.voters_next)
             .cloned()
             .collect();
-        majority::exists(&voters, &healthy, |a, b| self.links.connected(a, b))
+        majority::exists(&voters, &healthy, |a, b| works(a, b) && works(b, a))
     }
 
     /// The number of round trips between distant nodes that the nodes themselves measured.
@@ -209,7 +172,7 @@ impl World {
         let statuses = self
             .machines
             .iter()
-            .filter_map(|machine| Some(machine.handle.lock().as_ref()?.status()));
+            .filter_map(|machine| machine.inspect(Handle::status));
         let measured = statuses
             .flat_map(|status| status.members)
             .filter_map(|member| member.round_trip);
@@ -219,20 +182,21 @@ impl World {
     /// Tests single-node recovery on a copy of each node that has just installed a snapshot. Its log and state are
     /// furthest apart then.
     fn recover_copies(&mut self) {
-        for (machine, (syncs, applied)) in self.machines.iter().zip(&mut self.flushed) {
+        for machine in &self.machines {
+            let (syncs, applied) = self.workload.flushed.entry(machine.node).or_default();
             let now = machine.state.syncs();
             if now == *syncs {
                 continue;
             }
             *syncs = now;
-            let handle = machine.handle.lock().clone();
+            let handle = machine.handle();
             let index = handle.and_then(|handle| handle.view().applied_index()).unwrap_or(0);
             let installed_snapshot = index > *applied + SNAPSHOT_JUMP;
             *applied = index;
             if installed_snapshot {
                 let copies = single::copy_disks(&machine.log, &machine.state);
-                let survivor = single::check_recovery(machine.id, self.sim.elapsed(), &copies);
-                self.survivors.extend(survivor);
+                let survivor = single::check_recovery(NodeId(machine.node), clock::now(), &copies);
+                self.workload.survivors.extend(survivor);
             }
         }
     }
@@ -251,51 +215,26 @@ impl World {
         }
     }
 
-    /// Advances simulated time.
-    pub(crate) fn advance(&mut self, time: Duration) -> Result<(), Box<dyn Error>> {
-        let end = self.sim.elapsed() + time;
-        while self.sim.elapsed() < end {
-            self.step()?;
-        }
-        Ok(())
-    }
-
-    /// Advances time until `holds` is true or `limit` has passed. Returns true in the first case.
-    pub(crate) fn run_until(&mut self, limit: Duration, holds: impl Fn(&Self) -> bool) -> Result<bool, Box<dyn Error>> {
-        let end = self.sim.elapsed() + limit;
-        while self.sim.elapsed() < end {
-            if holds(self) {
-                return Ok(true);
-            }
-            self.step()?;
-        }
-        Ok(false)
-    }
-
-    pub(crate) fn log_line(&self, text: String) {
-        self.history.add_line(self.sim.elapsed(), text);
-    }
-
     /// Returns the node that considers itself leader in the highest term.
-    pub(crate) fn leader(&self) -> Option<NodeId> {
-        let leads = |machine: &Arc<Machine>| Some((machine.handle.lock().as_ref()?.leader_term()?, machine.id));
+    pub(crate) fn leading_node(&self) -> Option<NodeId> {
+        let leads = |machine: &Machine| Some((machine.inspect(Handle::leader_term)??, NodeId(machine.node)));
         self.machines.iter().filter_map(leads).max().map(|(_, node)| node)
     }
 
-    pub(crate) fn resolve(&mut self, target: Target) -> Result<Option<NodeId>, Box<dyn Error>> {
+    pub(crate) fn resolve(&mut self, target: Target) -> Result<Option<NodeId>> {
         match target {
             Target::Node(node) => Ok(Some(self.node_or_replacement(node))),
             Target::Leader => {
-                self.run_until(PHASE_TIMEOUT, |world| world.leader().is_some())?;
-                Ok(self.leader())
+                self.wait_for(PHASE_TIMEOUT, |world| world.leading_node().is_some())?;
+                Ok(self.leading_node())
             }
         }
     }
 
     /// Returns all nodes that were not removed.
     pub(crate) fn members(&self) -> Vec<NodeId> {
-        let all = self.machines.iter().map(|machine| machine.id);
-        all.filter(|node| self.removed.iter().all(|(gone, _)| gone != node))
+        let all = self.machines.iter().map(|machine| NodeId(machine.node));
+        all.filter(|node| self.workload.removed.iter().all(|(gone, _)| gone != node))
             .collect()
     }
 
@@ -304,11 +243,61 @@ impl World {
         if self.members().contains(&node) {
             node
         } else {
-            self.topology.newcomer()
+            self.workload.topology.newcomer()
         }
     }
 
-    pub(crate) fn machine(&self, node: NodeId) -> Option<Arc<Machine>> {
-        self.machines.iter().find(|machine| machine.id == node).cloned()
+    pub(crate) fn machine(&self, node: NodeId) -> &Machine {
+        &self.machines[node.0 as usize - 1]
+    }
+
+    pub(super) fn machine_mut(&mut self, node: NodeId) -> &mut Machine {
+        &mut self.machines[node.0 as usize - 1]
+    }
+
+    /// Returns the status of a node, if it runs.
+    pub(crate) fn status(&self, node: NodeId) -> Option<Status> {
+        self.machine(node).inspect(Handle::status)
+    }
+}
+
+/// Keeps production's timeouts, but makes rare events such as snapshots happen often.
+fn configure(config: &mut Config) {
+    shorten_logs(config);
+    config.mesh.drain_settle_ms = 100;
+    // Small chunks give many per snapshot, and none blocks a slow link for long.
+    config.raft.snapshot_chunk_bytes = 8 << 10;
+    config.raft.append_entries_max = 64;
+    config.storage.state_flush_interval_ms = 700;
+    config.retention.audit_checkpoint_records = 100;
+    config.retention.audit_checkpoint_interval_ms = 3_000;
+}
+
+/// Records the revisions that the node publishes.
+async fn record_publications(handle: Handle, process: u64, history: History) {
+    let mut units = handle.subscribe_units();
+    loop {
+        match units.recv().await {
+            Ok(recorded) => history.record_publication(handle.node(), process, recorded),
+            Err(RecvError::Lagged(_)) => {}
+            Err(RecvError::Closed) => break,
+        }
+    }
+}
+
+/// Records the terms in which the node leads.
+async fn record_leadership(handle: Handle, history: History) {
+    let mut status = handle.watch_status();
+    loop {
+        let (leads, term) = {
+            let status = status.borrow_and_update();
+            (status.is_leader(), status.term)
+        };
+        if leads {
+            history.record_leader(handle.node(), term);
+        }
+        if status.changed().await.is_err() {
+            break;
+        }
     }
 }

@@ -2,14 +2,13 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use fleet::ownership::Observations;
 use statemachine::{
     PeerId, PlanId,
     record::{MoveFailure, MoveState, Plan, PlanState, PlannedMove, Record, Shard, ShardId, SkipReason},
 };
 
 use super::Step;
-use crate::scenarios::cluster::invariants::Findings;
+use crate::world::findings::Findings;
 
 /// A running plan has to make its next step within this time after a fault.
 const RESUME_TIMEOUT: Duration = Duration::from_secs(10);
@@ -205,14 +204,4 @@ fn resumption(steps: &[Step], end: Duration) -> Findings {
         findings.check(wait <= RESUME_TIMEOUT, || format!("no step for {wait:?} after {step}"));
     }
     findings
-}
-
-/// No two peers serve a shard at once, each new owner has a greater token, and no shard stays unserved.
-pub(crate) fn one_owner(seen: &Observations) -> Findings {
-    let count = |number| usize::try_from(number).unwrap_or(usize::MAX);
-    Findings {
-        checked: count(seen.starts),
-        violations: seen.told.iter().map(|violation| format!("{violation:?}")).collect(),
-        suppressed: count(seen.violations).saturating_sub(seen.told.len()),
-    }
 }

@@ -1,6 +1,6 @@
 //! Crashes the leader, or cuts or impairs its links, until another node leads.
 
-use std::{error::Error, fmt, sync::Arc};
+use std::{fmt, sync::Arc};
 
 use rand::Rng;
 use statemachine::{NodeId, Revision};
@@ -9,9 +9,12 @@ use super::Scenario;
 use crate::{
     scenarios::cluster::{
         PHASE_TIMEOUT,
-        network::{Party, host},
+        topology::{SDK_HOST, host},
     },
-    world::impairment::{Action, faults::LinkFault},
+    world::{
+        Result, clock,
+        impairment::{Action, faults::LinkFault},
+    },
 };
 
 /// The packet loss that ends a leadership.
@@ -60,7 +63,7 @@ pub struct Failover {
     pub leader: NodeId,
     /// The node that won a later term while the fault lasted.
     pub successor: Option<NodeId>,
-    /// The number of writes, messages or connections that it hit.
+    /// The number of writes, links, messages or connections that it hit.
     pub lost: u64,
 }
 
@@ -77,7 +80,7 @@ impl fmt::Display for Failover {
         let Self { leader, lost, .. } = self;
         match self.fault {
             LeaderFault::PowerLoss => write!(f, "power loss of n{leader} lost {lost} writes")?,
-            LeaderFault::Partition => write!(f, "partition of n{leader} lost {lost} sends")?,
+            LeaderFault::Partition => write!(f, "partition of n{leader} blocked {lost} links")?,
             LeaderFault::Links(fault) => write!(
                 f,
                 "{} on the links of n{leader}: {lost} {}",
@@ -93,22 +96,20 @@ impl fmt::Display for Failover {
 }
 
 impl Scenario {
-    pub(super) fn fail_over(&mut self, leader: NodeId, revisions: Vec<Revision>) -> Result<(), Box<dyn Error>> {
+    pub(super) fn fail_over(&mut self, leader: NodeId, revisions: Vec<Revision>) -> Result {
         let (fault, term) = (self.choose_fault(), self.term_of(leader));
         let (lost, successor) = match fault {
             LeaderFault::PowerLoss => {
-                let machine = self.world.machine(leader).ok_or("the leader has no machine")?;
-                self.world.stop(&machine);
-                let lost = self.world.lose_unsynced(&machine);
+                let lost = self.world.lose_power(leader);
                 let successor = self.await_successor(leader, term)?;
-                self.world.sim.bounce(host(leader));
+                self.world.power_on(&[host(leader)])?;
                 (lost, successor)
             }
             LeaderFault::Partition => {
                 let links = self.world.links_of(leader);
-                self.world.sever(&links);
+                links.iter().for_each(|link| self.world.network.cut(*link));
                 let successor = self.await_successor(leader, term)?;
-                (self.world.heal(&links), successor)
+                (self.world.repair(&links), successor)
             }
             LeaderFault::Links(fault) => self.impair_until_successor(fault, leader, term)?,
         };
@@ -138,15 +139,13 @@ impl Scenario {
         fault: LinkFault,
         leader: NodeId,
         term: Option<u64>,
-    ) -> Result<(u64, Option<NodeId>), Box<dyn Error>> {
-        let network = Arc::clone(&self.world.links);
-        let impairments = &network.impairments;
-        let links = self.world.links_of(leader).into_iter();
-        let links: Vec<_> = links.map(|(from, to)| (Party::Node(from), Party::Node(to))).collect();
+    ) -> Result<(u64, Option<NodeId>)> {
+        let impairments = &Arc::clone(&self.world.network.impairments);
+        let links = self.world.links_of(leader);
         let before = fault.hits(impairments);
         for link in &links {
             let action = match fault {
-                LinkFault::Hold | LinkFault::Reset => Action::Hold(self.world.sim.elapsed()),
+                LinkFault::Hold | LinkFault::Reset => Action::Hold(clock::now()),
                 LinkFault::Loss => Action::Lose(LOSS_PERCENT, self.world.rng.random()),
             };
             impairments.apply(*link, action);
@@ -154,20 +153,20 @@ impl Scenario {
         let successor = self.await_successor(leader, term)?;
         if fault == LinkFault::Reset {
             links.iter().for_each(|link| impairments.apply(*link, Action::Reset));
-            impairments.apply((Party::Clients, Party::Node(leader)), Action::Reset);
+            impairments.apply((SDK_HOST, host(leader)), Action::Reset);
         }
         impairments.heal_all();
         self.tick()?;
         Ok((fault.hits(impairments) - before, successor))
     }
 
-    fn await_successor(&mut self, old: NodeId, term: Option<u64>) -> Result<Option<NodeId>, Box<dyn Error>> {
-        let deadline = self.world.sim.elapsed() + PHASE_TIMEOUT;
-        while self.world.sim.elapsed() < deadline {
+    fn await_successor(&mut self, old: NodeId, term: Option<u64>) -> Result<Option<NodeId>> {
+        let deadline = clock::now() + PHASE_TIMEOUT;
+        while clock::now() < deadline {
             self.tick()?;
             let successor = self
                 .world
-                .leader()
+                .leading_node()
                 .filter(|node| *node != old && self.term_of(*node) > term);
             if successor.is_some() {
                 return Ok(successor);
@@ -177,6 +176,6 @@ impl Scenario {
     }
 
     fn term_of(&self, node: NodeId) -> Option<u64> {
-        Some(self.world.machine(node)?.handle.lock().as_ref()?.status().term)
+        Some(self.world.status(node)?.term)
     }
 }

@@ -8,7 +8,7 @@ mod report;
 mod script;
 mod step;
 
-use std::{collections::BTreeSet, error::Error, sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use statemachine::{Revision, record::RebalancerState};
@@ -18,12 +18,12 @@ pub use self::{
     failover::{Failover, LeaderFault},
     step::{Step, Transition},
 };
-use super::cluster::{
-    invariants::{self, Findings},
-    topology::Topology,
-    world::{Layout, World},
+use super::cluster::{World, invariants, topology::Topology};
+use crate::world::{
+    Result, clock,
+    findings::{Findings, one_owner},
+    history::Record,
 };
-use crate::world::history::Record;
 
 /// The simulation advances in ticks of this length, so a fault follows its step within one.
 const TICK: Duration = Duration::from_millis(4);
@@ -51,7 +51,7 @@ impl Options {
 }
 
 /// The record and the verdict of a run.
-pub struct Outcome {
+pub struct Run {
     /// Its parameters.
     pub options: Options,
     /// The persisted steps, in order.
@@ -65,16 +65,9 @@ pub struct Outcome {
     record: Record,
 }
 
-impl Outcome {
-    /// Returns true if every invariant held.
-    #[must_use]
-    pub fn passed(&self) -> bool {
-        self.findings.iter().all(|(_, findings)| findings.violations.is_empty())
-    }
-
-    /// Returns the faults that did not fire, and the steps, states and invariants that were not exercised.
-    #[must_use]
-    pub fn gaps(&self) -> Vec<String> {
+impl Run {
+    /// Returns the faults that did not fire, and the steps and states that were not exercised.
+    fn shortfalls(&self) -> Vec<String> {
         let misfires = self.failovers.iter().filter(|failover| !failover.fired());
         let mut gaps: Vec<_> = misfires
             .map(|failover| format!("fault did not fire: {failover}"))
@@ -86,8 +79,6 @@ impl Outcome {
         let required = RebalancerState::ALL.map(Transition::Controller);
         let absent = required.iter().filter(|transition| !reached.contains(transition));
         gaps.extend(absent.map(|transition| format!("never reached: {transition}")));
-        let idle = self.findings.iter().filter(|(_, findings)| findings.checked == 0);
-        gaps.extend(idle.map(|(name, _)| format!("invariant {name} had nothing to check")));
         gaps
     }
 }
@@ -96,23 +87,16 @@ impl Outcome {
 ///
 /// # Errors
 /// The simulation itself failed. Violations are in the outcome.
-pub fn run(options: Options) -> Result<Outcome, Box<dyn Error>> {
+pub fn run(options: Options) -> Result<Run> {
     let mut topology = Topology::of(options.seed);
     // An election between distant regions may take longer than the time in which moves have to resume.
     if topology.is_far() {
         topology.latency_max = Topology::SMALL.latency_max;
     }
-    let layout = Layout {
-        topology,
-        nodes: topology.founders().collect(),
-        peers: script::PEERS,
-        tick: TICK,
-    };
-    let mut world = World::without_clients(options.seed, layout);
+    let mut world = World::start(options.seed, topology, 0, TICK)?;
     let result = Arc::new(Mutex::new(ScriptResult::default()));
-    world
-        .sim
-        .client("c1", Script::run(options, world.machines.clone(), Arc::clone(&result)));
+    let script = Script::new(options, &mut world, Arc::clone(&result))?;
+    world.clients.spawn(script.run());
     let mut scenario = Scenario {
         options,
         world,
@@ -136,15 +120,15 @@ struct Scenario {
 
 impl Scenario {
     /// Replaces the leader after every step, until the script has ended or is stuck.
-    fn play(&mut self, result: &Mutex<ScriptResult>) -> Result<(), Box<dyn Error>> {
+    fn play(&mut self, result: &Mutex<ScriptResult>) -> Result {
         let mut covered = 0;
         while self.steps.len() <= self.options.shards as usize * STEPS_PER_SHARD_MAX {
             let last = self.steps.last().map_or(Duration::ZERO, |step| step.at);
             let is_covered = covered == self.steps.len();
-            if self.world.sim.elapsed() > last + IDLE_MAX || (is_covered && result.lock().end.is_some()) {
+            if clock::now() > last + IDLE_MAX || (is_covered && result.lock().end.is_some()) {
                 break;
             }
-            if !is_covered && let Some(leader) = self.world.leader() {
+            if !is_covered && let Some(leader) = self.world.leading_node() {
                 let revisions = self.steps[covered..].iter().map(|step| step.revision).collect();
                 covered = self.steps.len();
                 self.fail_over(leader, revisions)?;
@@ -156,10 +140,10 @@ impl Scenario {
     }
 
     /// Advances time, and records the steps that any node has applied meanwhile.
-    fn tick(&mut self) -> Result<(), Box<dyn Error>> {
+    fn tick(&mut self) -> Result {
         self.world.step()?;
         for machine in &self.world.machines {
-            let Some(view) = machine.handle.lock().as_ref().map(raft::Handle::view) else {
+            let Some(view) = machine.inspect(raft::Handle::view) else {
                 continue;
             };
             while self.scanned < view.state().mesh.position().revision {
@@ -167,7 +151,7 @@ impl Scenario {
                 let recorded = view
                     .unit(self.scanned)?
                     .ok_or("an applied revision is missing from history")?;
-                if let Some(step) = Step::of(&recorded.unit, self.world.sim.elapsed()) {
+                if let Some(step) = Step::of(&recorded.unit, clock::now()) {
                     self.world.log_line(step.to_string());
                     self.steps.push(step);
                 }
@@ -176,19 +160,19 @@ impl Scenario {
         Ok(())
     }
 
-    fn judge(mut self, script: &ScriptResult) -> Result<Outcome, Box<dyn Error>> {
-        let simulated = self.world.sim.elapsed();
+    fn judge(mut self, script: &ScriptResult) -> Result<Run> {
+        let simulated = clock::now();
         // If the nodes never agree, the invariant `digests` reports it.
         self.world.wait_converged()?;
         let evidence = self.world.evidence(Vec::new());
         let mut findings = checks::all(&self.steps, simulated);
-        findings.push(("one-owner", checks::one_owner(&script.serving)));
+        findings.push(("one-owner", one_owner(&script.serving)));
         findings.push(("completion", script.completion(&evidence.record)));
         let consensus = invariants::ALL
             .iter()
             .filter(|(name, _)| CONSENSUS_INVARIANTS.contains(name));
         findings.extend(consensus.map(|(name, check)| (*name, check(&evidence))));
-        Ok(Outcome {
+        Ok(Run {
             options: self.options,
             steps: self.steps,
             failovers: self.failovers,

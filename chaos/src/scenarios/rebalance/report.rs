@@ -1,29 +1,14 @@
-//! Prints the outcome of a run.
+//! Sums a run up.
 
-use std::{
-    collections::BTreeMap,
-    io::{self, Write},
-};
+use std::collections::BTreeMap;
 
-use super::{LeaderFault, Options, Outcome, Step, checks};
-use crate::world::report::{plant_flag, write_findings, write_log};
+use super::{LeaderFault, Run, Step, checks};
+use crate::world::outcome::Outcome;
 
-impl Outcome {
-    /// Writes the coverage and the verdicts; with `trace`, also every step and failover.
-    ///
-    /// # Errors
-    /// The output could not be written.
-    pub fn write(&self, out: &mut impl Write, trace: bool) -> io::Result<()> {
-        let Options { seed, shards } = self.options;
-        let gaps = self.gaps();
-        let failed = !self.passed() || !gaps.is_empty();
-        write_log(out, &self.record.lines, trace, failed)?;
-        writeln!(
-            out,
-            "seed {seed}: {:.1} simulated seconds, log {}",
-            self.simulated.as_secs_f64(),
-            self.record.hash()
-        )?;
+impl Run {
+    /// Returns the coverage and the verdicts.
+    #[must_use]
+    pub fn outcome(&self) -> Outcome {
         let fired = LeaderFault::ALL.map(|fault| {
             let fired = self
                 .failovers
@@ -31,7 +16,6 @@ impl Outcome {
                 .filter(|failover| failover.fault == fault && failover.fired());
             format!("{} {}", fault.name(), fired.count())
         });
-        writeln!(out, "  {} steps; fired: {}", self.steps.len(), fired.join(", "))?;
         let mut counts = BTreeMap::new();
         for transition in self.steps.iter().flat_map(Step::transitions) {
             *counts.entry(transition).or_insert(0) += 1;
@@ -40,19 +24,22 @@ impl Outcome {
             .iter()
             .map(|(transition, count)| format!("{transition} {count}"))
             .collect();
-        writeln!(out, "  transitions: {}", counts.join(", "))?;
-        if let Some(wait) = checks::waits(&self.steps, self.simulated)
-            .iter()
-            .map(|(_, wait)| wait)
-            .max()
-        {
-            writeln!(out, "  the longest time from a fault to the plan's next step: {wait:?}")?;
+        let mut summary = vec![
+            format!("{} steps; fired: {}", self.steps.len(), fired.join(", ")),
+            format!("transitions: {}", counts.join(", ")),
+        ];
+        let waits = checks::waits(&self.steps, self.simulated);
+        let longest = waits.iter().map(|(_, wait)| wait).max();
+        summary.extend(longest.map(|wait| format!("the longest time from a fault to the plan's next step: {wait:?}")));
+        Outcome {
+            seed: self.options.seed,
+            command: format!("rebalance --shards {}", self.options.shards),
+            findings: self.findings.clone(),
+            fired: BTreeMap::new(),
+            shortfalls: self.shortfalls(),
+            summary,
+            simulated: self.simulated,
+            record: self.record.clone(),
         }
-        write_findings(out, &self.findings, &gaps)?;
-        if failed {
-            let arguments = format!("rebalance --seed {seed} --shards {shards}{}", plant_flag());
-            writeln!(out, "replay: cargo run --bin meshkit-chaos -- {arguments} --trace")?;
-        }
-        Ok(())
     }
 }

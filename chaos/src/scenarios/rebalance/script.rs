@@ -25,17 +25,17 @@ use statemachine::{
 
 use super::{IDLE_MAX, Options};
 use crate::{
-    scenarios::cluster::{
-        invariants::Findings,
-        network::{API_PORT, peer_id, peer_port},
-        node::Machine,
-        sdk,
+    scenarios::cluster::{World, topology::SDK_HOST},
+    world::{
+        findings::Findings,
+        history::Record,
+        layout::{Region::East, peer_uri},
+        machine::Instruments,
     },
-    world::{history::Record, random::rng},
 };
 
 /// The number of peers. The first is hot, and the last joins late.
-pub(super) const PEERS: u16 = 5;
+const PEERS: u16 = 5;
 const NAMESPACE: &str = "demo";
 /// Interval between polls of the state, and of the shards that peers serve.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -49,7 +49,7 @@ const SETTINGS: [(&str, &str); 4] = [
     ("rebalance.ramp", "0s"),
 ];
 
-type Result<T = ()> = std::result::Result<T, Box<dyn Error>>;
+type Result<T = ()> = std::result::Result<T, Box<dyn Error + Send + Sync>>;
 
 /// The script's progress, which the scenario reads from outside the simulation.
 #[derive(Debug, Default, Clone)]
@@ -78,7 +78,7 @@ impl ScriptResult {
 
 pub(super) struct Script {
     options: Options,
-    machines: Vec<Arc<Machine>>,
+    machines: Vec<Arc<Mutex<Instruments>>>,
     operator: Client,
     peers: Vec<SimulatedPeer>,
     checker: Arc<OwnershipChecker>,
@@ -87,24 +87,30 @@ pub(super) struct Script {
 
 impl Script {
     /// Plays the script, and then keeps the peers running.
-    pub async fn run(options: Options, machines: Vec<Arc<Machine>>, result: Arc<Mutex<ScriptResult>>) -> Result {
-        let mut script = Self::new(options, machines, Arc::clone(&result))?;
-        let watching = tokio::spawn(check_ownership(Arc::clone(&script.checker), Arc::clone(&result)));
-        let end = script.play().await.map_err(|error| error.to_string());
-        result.lock().serving = script.checker.observations();
-        result.lock().end = Some(end);
-        Ok(watching.await?)
+    pub async fn run(mut self) {
+        tokio::spawn(check_ownership(Arc::clone(&self.checker), Arc::clone(&self.result)));
+        let end = self.play().await.map_err(|error| error.to_string());
+        self.result.lock().serving = self.checker.observations();
+        self.result.lock().end = Some(end);
+        std::future::pending().await
     }
 
-    fn new(options: Options, machines: Vec<Arc<Machine>>, result: Arc<Mutex<ScriptResult>>) -> Result<Self> {
-        let nodes: Vec<_> = machines.iter().map(|machine| machine.id).collect();
-        let mut rng = rng(options.seed, u64::from_be_bytes(*b"operator"));
+    pub fn new(options: Options, world: &mut World, result: Arc<Mutex<ScriptResult>>) -> crate::world::Result<Self> {
+        let machines = world
+            .machines
+            .iter()
+            .map(|machine| Arc::clone(&machine.instruments))
+            .collect();
+        let runtime = world.clients.enter(tokio::runtime::Handle::current);
+        let _entered = runtime.enter();
         let checker = Arc::new(OwnershipChecker::new((0..options.shards).map(key), UNSERVED_MAX));
         let ids = (1..=PEERS).map(|number| peer_id(number).into()).collect();
         let traffic = Arc::new(Traffic::new(Some(LoadPattern::HotPeer), ids, options.shards));
         let mut peers = Vec::new();
         for number in 1..=PEERS {
-            let client = sdk::builder(&mut rng, &nodes, peer_port(number)).build()?;
+            let client = world
+                .client_builder(SDK_HOST, peer_uri(&peer_id(number)), East)?
+                .build()?;
             peers.push(SimulatedPeer::new(
                 &peer_id(number),
                 client,
@@ -112,7 +118,8 @@ impl Script {
                 Arc::clone(&traffic),
             ));
         }
-        let operator = sdk::builder(&mut rng, &nodes, API_PORT)
+        let operator = world
+            .client_builder(SDK_HOST, SDK_HOST.uri(), East)?
             .timeout(IDLE_MAX)
             .attempt_timeout(Duration::from_secs(1))
             .build()?;
@@ -331,7 +338,7 @@ impl Script {
     }
 
     fn handles(&self) -> impl Iterator<Item = raft::Handle> {
-        self.machines.iter().filter_map(|machine| machine.handle.lock().clone())
+        self.machines.iter().filter_map(|machine| machine.lock().handle.clone())
     }
 }
 
@@ -341,6 +348,10 @@ async fn check_ownership(checker: Arc<OwnershipChecker>, result: Arc<Mutex<Scrip
         result.lock().serving = checker.observations();
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+fn peer_id(number: u16) -> String {
+    format!("peer-{number}")
 }
 
 fn key(shard: u32) -> ShardKey {

@@ -9,10 +9,7 @@ use proto::v1::TailEntry;
 use statemachine::{MeshState, Outcome, RecordedUnit, Timeline, Unit};
 
 use super::workload::{Ack, Service};
-use crate::{
-    scenarios::cluster::invariants::Findings,
-    world::{layout::Region, observer::Observer, operator::Promotion},
-};
+use crate::world::{findings::Findings, layout::Region, observer::Observer, operator::Promotion};
 
 pub(super) struct Evidence<'a> {
     pub observer: &'a Observer,

@@ -17,8 +17,15 @@ use statemachine::Revision;
 
 pub use self::scenarios::Scenario;
 use self::{checks::Evidence, workload::Workload};
-use super::rebalance::checks::one_owner;
-use crate::world::{Result, clock, layout::Layout, machine::Tuning, outcome::Outcome, report::flag, simulation};
+use crate::world::{
+    Result, clock,
+    findings::one_owner,
+    layout::Layout,
+    machine::{Tuning, shorten_logs},
+    outcome::Outcome,
+    report::flag,
+    simulation,
+};
 
 type World = simulation::World<Workload>;
 
@@ -49,7 +56,10 @@ impl Options {
 /// # Errors
 /// The simulation itself failed. Violations are in the outcome.
 pub fn run(options: Options) -> Result<Outcome> {
-    let tuning = Tuning { has_short_logs: true };
+    let tuning = Tuning {
+        configure: shorten_logs,
+        ..Tuning::default()
+    };
     let mut world = World::new(options.seed, options.layout(), tuning, Workload::new)?;
     let played = world.set_up().and_then(|()| match options.scenario {
         Some(scenario) => scenario.play(&mut world, options.seed),

@@ -11,16 +11,14 @@ use super::{
     World,
     workload::{NAMESPACE, PROBE_PEER, SHARDS, Service, peer_in, writer_in},
 };
-use crate::{
-    scenarios::cluster::network::peer_uri,
-    world::{
-        Result,
-        layout::{
-            Host,
-            Region::{self, East},
-        },
-        simulation::PHASE_TIMEOUT,
+use crate::world::{
+    Result,
+    layout::{
+        Host,
+        Region::{self, East},
+        peer_uri,
     },
+    simulation::PHASE_TIMEOUT,
 };
 
 /// The time between two checks of the shards that peers serve.

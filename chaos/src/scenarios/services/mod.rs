@@ -23,8 +23,14 @@ mod verdicts;
 mod workload;
 
 use self::{evidence::Activity, operator::Script, plan::Plan, workload::Services};
-use super::cluster::invariants::Findings;
-use crate::world::{Result, clock, machine::Tuning, outcome::Outcome, random::rng, simulation};
+use crate::world::{
+    Result, clock,
+    findings::Findings,
+    machine::Tuning,
+    outcome::{Outcome, shortfalls},
+    random::rng,
+    simulation,
+};
 
 type World = simulation::World<Services>;
 
@@ -82,7 +88,6 @@ pub fn run(seed: u64, is_elastic: bool) -> Result<Outcome> {
         (*requests, REQUESTS_MIN, "requests"),
         (new_tokens, NEW_TOKENS_MIN, "new tokens"),
     ];
-    let shortfalls = counts.into_iter().filter(|(count, min, _)| count < min);
     let recovery = evidence
         .recovery
         .as_ref()
@@ -99,9 +104,7 @@ pub fn run(seed: u64, is_elastic: bool) -> Result<Outcome> {
         command: command(is_elastic).to_owned(),
         findings,
         fired: world.fired.clone(),
-        shortfalls: shortfalls
-            .map(|(count, min, subject)| format!("only {count} {subject}, fewer than {min}"))
-            .collect(),
+        shortfalls: shortfalls(&counts),
         summary: summary.into_iter().chain(reads).chain(recovery).collect(),
         simulated: clock::now(),
         record: world.log.take(),

@@ -6,10 +6,7 @@ use rand::seq::IndexedRandom;
 use statemachine::{presence::ReplicatedHealth, record::ShardStatus};
 
 use super::{World, evidence::OPEN, faults::Fault, keys::Key};
-use crate::{
-    scenarios::cluster::invariants::Findings,
-    world::{Result, clock, layout::Host},
-};
+use crate::world::{Result, clock, findings::Findings, layout::Host};
 
 /// Longer than the default lease.
 const SICKNESS_LASTS: Duration = Duration::from_secs(11);

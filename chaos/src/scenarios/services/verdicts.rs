@@ -9,7 +9,7 @@ use statemachine::{
     record::Health,
 };
 
-use crate::{scenarios::cluster::invariants::Findings, world::Result};
+use crate::world::{Result, findings::Findings};
 
 const STEPS: usize = 50_000;
 const STEP_MAX_MS: u64 = 200;

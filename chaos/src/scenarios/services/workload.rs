@@ -21,14 +21,12 @@ use super::{
     plan::Plan,
     router::RouterProcess,
 };
-use crate::{
-    scenarios::cluster::{network::MESH, sdk},
-    world::{
-        Result, clock,
-        layout::{Host, Region},
-        process::{Pause, Process},
-        simulation::Workload,
-    },
+use crate::world::{
+    Result, clock,
+    layout::{Host, MESH, Region},
+    process::{Pause, Process},
+    random::entropy,
+    simulation::Workload,
 };
 
 /// The default of `presence.lease`.
@@ -171,7 +169,7 @@ impl World {
             endpoints,
             self.network.dialer(host, format!("spiffe://{MESH}/service/{service}")),
         );
-        let builder = builder.entropy(sdk::entropy(&mut self.rng));
+        let builder = builder.entropy(entropy(&mut self.rng));
         let process = ClientProcess {
             host,
             process: Process::new(self.rng.random(), clock::now())?,

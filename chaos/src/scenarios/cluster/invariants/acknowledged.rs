@@ -2,10 +2,12 @@
 
 use statemachine::{Outcome as Was, RecordedUnit};
 
-use super::Findings;
 use crate::{
     scenarios::cluster::evidence::{Evidence, Node},
-    world::history::{Operation, Outcome},
+    world::{
+        findings::Findings,
+        history::{Operation, Outcome},
+    },
 };
 
 pub(super) fn check(evidence: &Evidence) -> Findings {

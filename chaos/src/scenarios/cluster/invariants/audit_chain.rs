@@ -3,8 +3,10 @@
 
 use statemachine::{Hash, Position, Revision, audit};
 
-use super::Findings;
-use crate::scenarios::cluster::evidence::{Evidence, Node};
+use crate::{
+    scenarios::cluster::evidence::{Evidence, Node},
+    world::findings::Findings,
+};
 
 pub(super) fn check(evidence: &Evidence) -> Findings {
     let mut findings = Findings::default();

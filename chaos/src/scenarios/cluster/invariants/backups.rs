@@ -1,10 +1,12 @@
 //! A backup is a consistent copy of the mesh. It has every write acknowledged before it was requested, history from the
 //! floor, and the matching state. Restoring it gives a mesh that continues from its position.
 
-use super::Findings;
-use crate::scenarios::cluster::{
-    evidence::{Evidence, Node},
-    restored::{BackupSummary, RestoreResult},
+use crate::{
+    scenarios::cluster::{
+        evidence::{Evidence, Node},
+        restored::{BackupSummary, RestoreResult},
+    },
+    world::findings::Findings,
 };
 
 pub(super) fn check(evidence: &Evidence) -> Findings {

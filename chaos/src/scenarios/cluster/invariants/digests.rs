@@ -1,8 +1,7 @@
 //! After all faults are healed, all nodes have the same position, digest, audit chain and cluster chain. They also
 //! agree on the digest after every earlier revision.
 
-use super::Findings;
-use crate::scenarios::cluster::evidence::Evidence;
+use crate::{scenarios::cluster::evidence::Evidence, world::findings::Findings};
 
 pub(super) fn check(evidence: &Evidence) -> Findings {
     let mut findings = Findings::default();

@@ -5,10 +5,9 @@ use std::collections::BTreeMap;
 
 use statemachine::{Outcome as Was, Record, Revision};
 
-use super::Findings;
 use crate::{
     scenarios::cluster::evidence::{Evidence, Node},
-    world::history::Outcome,
+    world::{findings::Findings, history::Outcome},
 };
 
 pub(super) fn check(evidence: &Evidence) -> Findings {

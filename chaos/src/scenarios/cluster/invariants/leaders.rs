@@ -1,7 +1,6 @@
 //! At most one node leads in a term.
 
-use super::Findings;
-use crate::scenarios::cluster::evidence::Evidence;
+use crate::{scenarios::cluster::evidence::Evidence, world::findings::Findings};
 
 pub(super) fn check(evidence: &Evidence) -> Findings {
     let mut findings = Findings::default();

@@ -7,13 +7,15 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use statemachine::{Outcome as Was, RecordedUnit, Revision};
 
-use super::Findings;
 use crate::{
     scenarios::cluster::{
         evidence::{Evidence, Node},
-        port::{self, PeerSnapshot},
+        port,
     },
-    world::history::{Call, Operation, Outcome},
+    world::{
+        findings::Findings,
+        history::{Call, Operation, Outcome, PeerSnapshot},
+    },
 };
 
 pub(super) fn check(evidence: &Evidence) -> Findings {

@@ -7,10 +7,12 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use super::Findings;
 use crate::{
     scenarios::cluster::evidence::Evidence,
-    world::history::{Call, Operation, Outcome},
+    world::{
+        findings::Findings,
+        history::{Call, Operation, Outcome},
+    },
 };
 
 /// Returns the maximum time without an acknowledged write while a majority is healthy and connected.

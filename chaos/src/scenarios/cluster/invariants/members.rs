@@ -1,8 +1,7 @@
 //! On every node, the members and voters match the last acknowledged change. A removed node never leads again, learns
 //! of its removal, and stops by itself.
 
-use super::Findings;
-use crate::scenarios::cluster::evidence::Evidence;
+use crate::{scenarios::cluster::evidence::Evidence, world::findings::Findings};
 
 pub(super) fn check(evidence: &Evidence) -> Findings {
     let mut findings = Findings::default();

@@ -5,8 +5,10 @@ use std::collections::BTreeMap;
 
 use statemachine::{Hash, NodeId, Revision};
 
-use super::Findings;
-use crate::{scenarios::cluster::evidence::Evidence, world::history::Outcome};
+use crate::{
+    scenarios::cluster::evidence::Evidence,
+    world::{findings::Findings, history::Outcome},
+};
 
 pub(super) fn check(evidence: &Evidence) -> Findings {
     let mut findings = Findings::default();

@@ -2,8 +2,7 @@
 
 use statemachine::{ApplyOutcome, Entry, Replicated, State, apply};
 
-use super::Findings;
-use crate::scenarios::cluster::evidence::Evidence;
+use crate::{scenarios::cluster::evidence::Evidence, world::findings::Findings};
 
 pub(super) fn check(evidence: &Evidence) -> Findings {
     let mut findings = Findings::default();

@@ -1,7 +1,6 @@
 //! Any node's disks, at any moment, can be recovered as a single-node cluster that starts.
 
-use super::Findings;
-use crate::scenarios::cluster::evidence::Evidence;
+use crate::{scenarios::cluster::evidence::Evidence, world::findings::Findings};
 
 pub(super) fn check(evidence: &Evidence) -> Findings {
     let mut findings = Findings::default();

@@ -8,16 +8,19 @@ use statemachine::{
     record::{Attributes, Overrides, PeerSpec},
 };
 
-use super::{ALL, Findings, write_timeout};
+use super::{ALL, write_timeout};
 use crate::{
     scenarios::cluster::{
         evidence::{Evidence, Node, RebuildResult},
         majority::Interval,
-        port::{PeerSnapshot, VALUE},
+        port::VALUE,
         restored::{BackupSummary, RestoreResult},
         single::RecoveryResult,
     },
-    world::history::{Call, LeaderChange, NodeStop, Operation, Outcome, Publication},
+    world::{
+        findings::Findings,
+        history::{Call, LeaderChange, NodeStop, Operation, Outcome, PeerSnapshot, Publication},
+    },
 };
 
 struct HistoryBuilder {

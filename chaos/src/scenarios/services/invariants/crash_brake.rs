@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::scenarios::{cluster::invariants::Findings, services::evidence::Evidence};
+use crate::{scenarios::services::evidence::Evidence, world::findings::Findings};
 
 const FIRST_WAIT: Duration = Duration::from_secs(15);
 

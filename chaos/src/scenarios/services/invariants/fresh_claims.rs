@@ -5,9 +5,9 @@
 
 use std::time::Duration;
 
-use crate::scenarios::{
-    cluster::invariants::Findings,
-    services::evidence::{Assignment, Evidence, Span},
+use crate::{
+    scenarios::services::evidence::{Assignment, Evidence, Span},
+    world::findings::Findings,
 };
 
 /// The default of `presence.drift`, and the time by which the wall clocks of two leaders may differ.

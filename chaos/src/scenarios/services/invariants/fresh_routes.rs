@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::scenarios::{cluster::invariants::Findings, services::evidence::Evidence};
+use crate::{scenarios::services::evidence::Evidence, world::findings::Findings};
 
 /// A node without a leader ends its watches within 7 s, and a router trusts a silent watch for 3 s.
 const LAG_MAX: Duration = Duration::from_secs(10);

@@ -9,7 +9,7 @@ mod served_again;
 mod tokens;
 
 use super::evidence::Evidence;
-use crate::scenarios::cluster::invariants::Findings;
+use crate::world::findings::Findings;
 
 pub(super) fn check(evidence: &Evidence) -> Vec<(&'static str, Findings)> {
     vec![

@@ -3,7 +3,7 @@
 //! A process owns a key while it grants claims that are not `believed`. It stays the owner until its requests and its
 //! listener's stop have ended, unless its lease ends first.
 
-use crate::scenarios::{cluster::invariants::Findings, services::evidence::Evidence};
+use crate::{scenarios::services::evidence::Evidence, world::findings::Findings};
 
 pub(super) fn check(evidence: &Evidence) -> Findings {
     let mut findings = Findings::default();

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use crate::scenarios::{
-    cluster::invariants::Findings,
-    services::{
+use crate::{
+    scenarios::services::{
         evidence::{Evidence, OPEN, Recovery},
         keys::Key,
     },
+    world::findings::Findings,
 };
 
 /// The sum of the defaults of `presence.suspect_after` and `presence.drift`.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::scenarios::{cluster::invariants::Findings, services::evidence::Evidence};
+use crate::{scenarios::services::evidence::Evidence, world::findings::Findings};
 
 pub(super) fn check(evidence: &Evidence) -> Findings {
     let mut findings = Findings::default();

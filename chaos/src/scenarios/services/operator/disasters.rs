@@ -15,9 +15,11 @@ use super::{
     pick,
 };
 use crate::{
-    scenarios::{cluster::restored::Backup, services::World},
+    scenarios::services::World,
     world::{
-        Result, clock,
+        Result,
+        backup::Backup,
+        clock,
         layout::{
             Host,
             Region::{self, East},

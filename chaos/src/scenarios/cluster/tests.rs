@@ -1,7 +1,5 @@
 //! Unhealthy nodes: a clock jump, a diverged state, and a full disk. Production code runs in simulated time.
 
-#![allow(clippy::unwrap_used, reason = "tests")]
-
 use std::{
     collections::BTreeMap,
     sync::{Arc, atomic::Ordering},
@@ -9,23 +7,20 @@ use std::{
 };
 
 use api_client::Consistency;
-use meshkit_chaos::{
-    scenarios::cluster::{
-        network::{Links, host},
-        node::Machine,
-        sdk::Session,
-        topology::Topology,
-    },
-    world::{
-        clock,
-        history::{Call, History, Outcome},
-        random::rng,
-    },
-};
 use parking_lot::Mutex;
 use raft::testing::tamper;
 use statemachine::{Command, Entry, NodeId, Revision, cluster::AlarmKind};
-use turmoil::Sim;
+
+use super::{
+    TICK,
+    sdk::Session,
+    topology::{Topology, host},
+};
+use crate::world::{
+    clock,
+    history::{Call, Outcome},
+    machine::Machine,
+};
 
 const NODES: u64 = Topology::SMALL.voters;
 const YEAR_MS: i64 = 365 * 86_400_000;
@@ -48,71 +43,29 @@ struct Observed {
 }
 
 struct World {
-    sim: Sim<'static>,
-    machines: BTreeMap<NodeId, Arc<Machine>>,
-    links: Arc<Links>,
-    history: History,
-    seed: u64,
+    sim: super::World,
     observed: Arc<Mutex<Observed>>,
 }
 
 impl World {
     /// Starts three nodes, and a client that writes and reads continuously.
     fn new(seed: u64) -> Self {
-        let sim = turmoil::Builder::new()
-            .rng_seed(seed)
-            .epoch(std::time::UNIX_EPOCH + Duration::from_millis(clock::EPOCH_MS))
-            .simulation_duration(Duration::from_secs(3600))
-            .tick_duration(Duration::from_millis(1))
-            .max_message_latency(Duration::from_millis(10))
-            .tcp_capacity(4096)
-            .enable_random_order()
-            .build();
-        let mut world = Self {
-            sim,
-            machines: BTreeMap::new(),
-            links: Arc::default(),
-            history: History::default(),
-            seed,
-            observed: Arc::default(),
-        };
-        for id in (1..=NODES).map(NodeId) {
-            let machine = Arc::new(world.machine(id));
-            let software = machine.clone();
-            world.sim.host(host(id), move || software.clone().run());
-            world.machines.insert(id, machine);
-        }
-        let (observed, session) = (
-            world.observed.clone(),
-            Session::new(rng(seed, 1), Topology::SMALL.founders()).unwrap(),
-        );
-        world.sim.client("c1", async move {
-            work(session, observed).await;
-            Ok(())
-        });
+        let mut sim = super::World::start(seed, Topology::SMALL, 0, TICK).unwrap();
+        let (observed, session) = (Arc::default(), sim.sdk_session(1).unwrap());
+        sim.clients.spawn(work(session, Arc::clone(&observed)));
+        let mut world = Self { sim, observed };
         world.until("writes", |world| world.observed.lock().written > 3);
         world
     }
 
-    fn machine(&self, id: NodeId) -> Machine {
-        Machine::new(id, Topology::SMALL, self.seed, self.links.clone(), self.history.clone())
-    }
-
     fn pass(&mut self, time: Duration) {
-        let end = self.sim.elapsed() + time;
-        while self.sim.elapsed() < end {
-            self.sim.step().unwrap();
-        }
+        self.sim.advance(time).unwrap();
     }
 
     fn until(&mut self, what: &str, holds: impl Fn(&Self) -> bool) {
-        let end = self.sim.elapsed() + SOON;
+        let end = clock::now() + SOON;
         while !holds(self) {
-            assert!(
-                self.sim.elapsed() < end,
-                "not within {SOON:?}: {what}; {}",
-                self.describe()
-            );
+            assert!(clock::now() < end, "not within {SOON:?}: {what}; {}", self.describe());
             self.sim.step().unwrap();
         }
     }
@@ -131,14 +84,14 @@ impl World {
         )
     }
 
-    fn on(&self, node: NodeId) -> Arc<Machine> {
-        self.machines[&node].clone()
+    fn on(&self, node: NodeId) -> &Machine {
+        self.sim.machine(node)
     }
 
     fn handles(&self) -> impl Iterator<Item = (NodeId, raft::Handle)> {
-        self.machines
-            .iter()
-            .filter_map(|(node, machine)| Some((*node, machine.handle.lock().clone()?)))
+        Topology::SMALL
+            .founders()
+            .filter_map(|node| Some((node, self.on(node).handle()?)))
     }
 
     fn leader(&self) -> Option<NodeId> {
@@ -259,41 +212,40 @@ fn flip(entry: &mut Entry, by: &str) {
 fn a_clock_jumps(seed: u64, by_ms: i64) {
     let mut world = World::new(seed);
     let old = world.wait_for_leader();
-    let now = |world: &World| clock::EPOCH_MS + u64::try_from(world.sim.elapsed().as_millis()).unwrap();
-    let key = ulid(now(&world), "ABCDEFGHJKMNPQRS");
+    let key = ulid(clock::wall_ms(), "ABCDEFGHJKMNPQRS");
     let Outcome::Applied(first, _) = world.repeat(&key) else {
         panic!("the first attempt was refused")
     };
-    let (began, mesh_began) = (world.sim.elapsed(), world.mesh_time_ms());
+    let (began, mesh_began) = (clock::now(), world.mesh_time_ms());
 
-    world.on(old).clock_ahead_ms.fetch_add(by_ms, Ordering::Relaxed);
+    world.on(old).clock.wall_ahead_ms.fetch_add(by_ms, Ordering::Relaxed);
     world.until("the alarm and another leader", |world| {
         world.alarm(old, AlarmKind::Clock) && world.leader().is_some_and(|leader| leader != old)
     });
-    let given_up = world.sim.elapsed() - began;
+    let given_up = clock::now() - began;
     assert!(
         given_up < Duration::from_secs(10),
         "leadership was given up after {given_up:?}"
     );
 
     // The key has not expired early, although the old leader's clock jumped by a year.
-    world.pass(Duration::from_secs(30).saturating_sub(world.sim.elapsed() - began));
+    world.pass(Duration::from_secs(30).saturating_sub(clock::now() - began));
     assert!(matches!(world.repeat(&key), Outcome::Applied(at, _) if at == first));
     world.wait_for_writes();
-    let (passed, mesh_passed) = (world.sim.elapsed() - began, world.mesh_time_ms() - mesh_began);
+    let (passed, mesh_passed) = (clock::now() - began, world.mesh_time_ms() - mesh_began);
     let off = i128::from(mesh_passed) - i128::try_from(passed.as_millis()).unwrap();
     assert!(off.abs() < 1_500, "mesh time is off by {off} ms after {passed:?}");
     assert!(world.alarm(old, AlarmKind::Clock) && world.leader() != Some(old));
 
     // Mesh time is not frozen either: the key expires on time.
-    world.pass(Duration::from_secs(70).saturating_sub(world.sim.elapsed() - began));
+    world.pass(Duration::from_secs(70).saturating_sub(clock::now() - began));
     let late = world.repeat(&key);
     assert!(
         matches!(&late, Outcome::Rejected(_, code) if code == "idempotency_key_expired"),
         "{late:?}"
     );
 
-    world.on(old).clock_ahead_ms.fetch_sub(by_ms, Ordering::Relaxed);
+    world.on(old).clock.wall_ahead_ms.fetch_sub(by_ms, Ordering::Relaxed);
     world.until("the alarm to go", World::no_alarm);
     world.wait_for_writes();
 }
@@ -316,7 +268,7 @@ fn a_state_differs(seed: u64, hits_leader: bool) {
     } else {
         NodeId(leader.0 % NODES + 1)
     };
-    let handle = world.on(victim).handle.lock().clone().unwrap();
+    let handle = world.on(victim).handle().unwrap();
     tamper(&handle, |entry| flip(entry, "once"));
     world.until("the alarm", |world| world.alarm(victim, AlarmKind::Corrupt));
     world.until("another leader", |world| {
@@ -333,21 +285,18 @@ fn a_state_differs(seed: u64, hits_leader: bool) {
 
     // The victim's vote does not count: with one other node down, no leader is elected.
     let leader = world.wait_for_leader();
-    drop(world.on(leader).handle.lock().take());
-    world.sim.crash(host(leader));
+    world.sim.machine_mut(leader).kill();
     for _ in 0..100 {
         world.pass(Duration::from_millis(100));
         assert_eq!(world.leader(), None, "{}", world.describe());
     }
-    world.sim.bounce(host(leader));
+    world.sim.power_on(&[host(leader)]).unwrap();
     world.wait_for_writes();
     assert_ne!(world.wait_for_leader(), victim);
 
     // After a wipe and rebuild, it is healthy again.
-    drop(world.on(victim).handle.lock().take());
-    world.sim.crash(host(victim));
-    world.on(victim).replace_disks();
-    world.sim.bounce(host(victim));
+    world.sim.machine_mut(victim).wipe();
+    world.sim.power_on(&[host(victim)]).unwrap();
     world.until("it to serve again", |world| {
         world.handles().count() == 3 && world.no_alarm() && world.read_of(victim).contains("Seen")
     });
@@ -369,7 +318,7 @@ fn without_a_majority_of_equal_states_mutations_are_refused() {
     let mut world = World::new(5);
     let leader = world.wait_for_leader();
     for other in (1..=NODES).map(NodeId).filter(|other| *other != leader) {
-        let handle = world.on(other).handle.lock().clone().unwrap();
+        let handle = world.on(other).handle().unwrap();
         tamper(&handle, move |entry| flip(entry, &other.to_string()));
     }
     world.until("mutations to be refused", |world| {
