@@ -4,7 +4,7 @@ use proto::v1::{Alarm, DisarmAlarmRequest, ListAlarmsResponse, Status, node::Reb
 
 use crate::{
     fake::{Fake, Reply},
-    golden::{check, shown},
+    golden::formats,
     mesh, records,
 };
 
@@ -29,11 +29,7 @@ fn node() -> Fake {
 #[tokio::test]
 async fn list_matches_goldens_in_every_format() {
     let node = node();
-    for format in ["table", "wide", "json", "yaml", "jsonl", "name"] {
-        let ran = mesh(&node, &format!("alarms list -o {format}")).await;
-        assert_eq!(ran.exit, 0, "{}", ran.err);
-        check(&format!("alarms-list.{format}.txt"), &shown(&ran));
-    }
+    formats(&node, "alarms-list", "alarms list", 0).await;
 }
 
 #[tokio::test]

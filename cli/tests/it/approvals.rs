@@ -10,7 +10,7 @@ use tonic::Code;
 use crate::{
     drains,
     fake::{Fake, Reply},
-    golden::{check, shown},
+    golden::{check, formats, shown},
     mesh, records,
     terminal::on_terminal,
 };
@@ -148,11 +148,7 @@ async fn output_matches_goldens_in_every_format() {
         ),
         ("approvals-waits", "peers drain peer-two --yes"),
     ] {
-        for format in ["table", "wide", "json", "yaml", "jsonl", "name"] {
-            let ran = mesh(&node, &format!("{command} -o {format}")).await;
-            assert_eq!(ran.exit, 0, "{}", ran.err);
-            check(&format!("{name}.{format}.txt"), &shown(&ran));
-        }
+        formats(&node, name, command, 0).await;
     }
 }
 

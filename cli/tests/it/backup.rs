@@ -42,6 +42,7 @@ async fn save_and_verify_in_every_format() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("mesh.backup");
     let at = path.display();
+    let (mut saved, mut verified) = (String::new(), String::new());
     for format in ["table", "json", "yaml", "jsonl", "name"] {
         let fake = node(file());
         let ran = mesh(
@@ -49,15 +50,17 @@ async fn save_and_verify_in_every_format() {
             &format!("backup save {at} --force --reason night --ticket OPS-1 -o {format}"),
         )
         .await;
-        check(&format!("backup-save.{format}.txt"), &plain(&ran, directory.path()));
+        saved += &format!("$ mesh backup save -o {format}\n{}", plain(&ran, directory.path()));
         let asked: SaveBackupRequest = fake.asked()[0].message();
         assert_eq!((asked.reason.as_str(), asked.ticket.as_str()), ("night", "OPS-1"));
         assert_eq!(fs::read(&path).unwrap(), file());
         assert_eq!(fs::metadata(&path).unwrap().permissions().mode() & 0o777, 0o600);
         // Needs no mesh.
         let ran = mesh_with(&format!("backup verify {at} -o {format}"), &[]).await;
-        check(&format!("backup-verify.{format}.txt"), &plain(&ran, directory.path()));
+        verified += &format!("$ mesh backup verify -o {format}\n{}", plain(&ran, directory.path()));
     }
+    check("backup-save.txt", &saved);
+    check("backup-verify.txt", &verified);
     assert_eq!(files(directory.path()), ["mesh.backup"]);
 }
 

@@ -10,7 +10,7 @@ use proto::v1::{
 
 use crate::{
     fake::{Fake, Reply},
-    golden::{check, shown},
+    golden::{check, formats, shown},
     mesh, records,
 };
 
@@ -194,12 +194,7 @@ async fn output_matches_goldens_in_every_format() {
         ("history-show", "history show"),
         ("audit-checkpoints", "audit checkpoints"),
     ] {
-        for format in ["table", "wide", "json", "yaml", "jsonl", "name"] {
-            let ran = mesh(&fake, &format!("{command} -o {format}")).await;
-            assert_eq!(ran.exit, 0, "{}", ran.err);
-            assert!(!ran.out.contains('\u{1b}'), "{}", ran.out);
-            check(&format!("{name}.{format}.txt"), &shown(&ran));
-        }
+        formats(&fake, name, command, 0).await;
     }
 }
 

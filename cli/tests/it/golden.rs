@@ -38,6 +38,20 @@ pub(crate) fn shown(ran: &Ran) -> String {
     text
 }
 
+pub(crate) const FORMATS: [&str; 6] = ["table", "wide", "json", "yaml", "jsonl", "name"];
+
+/// Compares all formats of one command with one golden file.
+pub(crate) async fn formats(node: &Fake, name: &str, command: &str, exit: u8) {
+    let mut text = String::new();
+    for format in FORMATS {
+        let ran = mesh(node, &format!("{command} -o {format}")).await;
+        assert_eq!(ran.exit, exit, "{command} -o {format}: {}", ran.err);
+        assert!(!ran.out.contains('\u{1b}'), "{}", ran.out);
+        text.push_str(&format!("$ mesh {command} -o {format}\n{}", shown(&ran)));
+    }
+    check(&format!("{name}.txt"), &text);
+}
+
 fn node() -> Fake {
     let node = Fake::default();
     let vector = || [("dev-1".to_owned(), 43)].into();
@@ -85,11 +99,7 @@ async fn output_matches_goldens_in_every_format() {
         ("debug-log-level", "debug log-level raft=debug"),
     ];
     for (name, command) in commands {
-        for format in ["table", "wide", "json", "yaml", "jsonl", "name"] {
-            let ran = mesh(&node, &format!("{command} -o {format}")).await;
-            assert_eq!(ran.exit, 0, "{}", ran.err);
-            check(&format!("{name}.{format}.txt"), &shown(&ran));
-        }
+        formats(&node, name, command, 0).await;
     }
 }
 

@@ -12,11 +12,9 @@ use serde_json::{Value, json};
 use crate::{
     Buffer,
     fake::{Fake, Reply},
-    golden::check,
+    golden::{FORMATS, check},
     mesh, records,
 };
-
-const FORMATS: [&str; 6] = ["table", "wide", "json", "yaml", "jsonl", "name"];
 
 fn trail(items: Vec<AuditRecord>, next_cursor: &str) -> Fake {
     let page = ListAuditRecordsResponse {

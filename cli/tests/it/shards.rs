@@ -23,7 +23,7 @@ use tonic::Code;
 use crate::{
     drains::previewed,
     fake::{Fake, Reply},
-    golden::{check, shown},
+    golden::{check, formats, shown},
     mesh, records,
 };
 
@@ -367,19 +367,6 @@ fn node() -> Fake {
         node.says(method, [Reply::at(&shards[shard], 42)]);
     }
     node
-}
-
-const FORMATS: [&str; 6] = ["table", "wide", "json", "yaml", "jsonl", "name"];
-
-/// Compares all formats of one command with one golden file.
-pub async fn formats(node: &Fake, name: &str, command: &str, exit: u8) {
-    let mut text = String::new();
-    for format in FORMATS {
-        let ran = mesh(node, &format!("{command} -o {format}")).await;
-        assert_eq!(ran.exit, exit, "{command} -o {format}: {}", ran.err);
-        text.push_str(&format!("$ mesh {command} -o {format}\n{}", shown(&ran)));
-    }
-    check(&format!("{name}.txt"), &text);
 }
 
 #[tokio::test]

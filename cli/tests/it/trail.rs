@@ -10,7 +10,7 @@ use tonic::Code;
 
 use crate::{
     fake::{Fake, Reply},
-    golden::{check, shown},
+    golden::formats,
     mesh, records,
 };
 
@@ -51,11 +51,7 @@ fn actions() -> ListActionsResponse {
 async fn can_i_list_matches_goldens_in_every_format() {
     let node = Fake::default();
     node.says("ListActions", [Reply::ok(&actions())]);
-    for format in ["table", "wide", "json", "yaml", "jsonl", "name"] {
-        let ran = mesh(&node, &format!("auth can-i --list -o {format}")).await;
-        assert_eq!(ran.exit, 0, "{}", ran.err);
-        check(&format!("auth-can-i-list.{format}.txt"), &shown(&ran));
-    }
+    formats(&node, "auth-can-i-list", "auth can-i --list", 0).await;
     assert_eq!(mesh(&node, "auth can-i").await.exit, 2);
     assert_eq!(mesh(&node, "auth can-i peers.drain --list").await.exit, 2);
 }

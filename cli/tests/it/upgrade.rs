@@ -5,7 +5,7 @@ use tonic::Code;
 
 use crate::{
     fake::{Fake, Reply},
-    golden::{check, shown},
+    golden::{check, formats, shown},
     mesh,
 };
 
@@ -45,11 +45,7 @@ async fn status_in_every_format() {
     };
     let fake = Fake::default();
     fake.says("GetUpgrade", [Reply::ok(&half_way())]);
-    for format in ["table", "wide", "json", "yaml", "jsonl", "name"] {
-        let ran = mesh(&fake, &format!("upgrade status -o {format}")).await;
-        assert_eq!(ran.exit, 0, "{}", ran.err);
-        check(&format!("upgrade-status.{format}.txt"), &shown(&ran));
-    }
+    formats(&fake, "upgrade-status", "upgrade status", 0).await;
     for (name, answer) in [("ready", ready), ("done", done)] {
         let fake = Fake::default();
         fake.says("GetUpgrade", [Reply::ok(&answer)]);

@@ -14,9 +14,8 @@ use super::{
 };
 use crate::{
     fake::{Fake, Reply},
-    golden::check,
+    golden::{check, formats},
     mesh,
-    shards::formats,
 };
 
 fn throttled() -> RebalancePlan {
