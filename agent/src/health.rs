@@ -34,18 +34,23 @@ const GRPC_SERVING: &[u8] = &[0, 0, 0, 0, 2, 8, 1];
 pub(crate) struct HealthOptions {
     /// The health check: tcp, http:PATH or grpc
     #[arg(long, value_name = "CHECK", default_value = "tcp")]
+    #[arg(help_heading = "Health checks")]
     pub health: Check,
     /// The time between two health checks
     #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = positive_duration)]
+    #[arg(help_heading = "Health checks")]
     health_interval: Duration,
     /// End the command after this many failed checks in a row
     #[arg(long, value_name = "N", default_value = "3", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(help_heading = "Health checks")]
     health_failures: u32,
     /// Kill the command if it answers no check and no request for this long
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = positive_duration)]
+    #[arg(help_heading = "Health checks")]
     health_timeout: Duration,
     /// The longest wait for the command to become healthy
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = duration)]
+    #[arg(help_heading = "Health checks")]
     pub start_timeout: Duration,
 }
 

@@ -42,43 +42,47 @@ pub struct AgentOptions {
     /// The address at which others reach --listen [default: this machine's address toward the mesh]
     #[arg(long, value_name = "HOST:PORT", value_parser = api_input::address::bracket)]
     pub(crate) advertise: Option<String>,
+    /// Send a request without a key to the local service, or refuse it with 400
+    #[arg(long, value_name = "HOW", value_enum, default_value = "refuse")]
+    #[arg(help_heading = "Routing")]
+    pub(crate) no_key: NoKey,
     /// The way in which the service forgets a shard that it has lost; required for an exclusive namespace
-    #[arg(long, value_name = "HOW", value_enum)]
+    #[arg(long, value_name = "HOW", value_enum, help_heading = "Hand-over")]
     pub(crate) cache: Option<Cache>,
     /// Post to URL/prepare, /start, /stop and /abandon when a shard comes or goes
     #[arg(long, value_name = "URL", value_parser = hooks_url, required_if_eq("cache", "hooks"))]
+    #[arg(help_heading = "Hand-over")]
     pub(crate) hooks: Option<Uri>,
     /// At a split or merge, post once to URL/resize instead of /stop and /start
-    #[arg(long, requires = "hooks")]
+    #[arg(long, requires = "hooks", help_heading = "Hand-over")]
     pub(crate) resize_hook: bool,
     /// The longest wait for a hook's response
-    #[arg(long, value_name = "DURATION", default_value = "20s", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "20s", value_parser = duration, help_heading = "Hand-over")]
     pub(crate) hook_timeout: Duration,
     /// Keep the owned shards in this JSON file
     #[arg(long, value_name = "FILE", value_parser = api_input::path::parse, conflicts_with = "per_shard")]
+    #[arg(help_heading = "Hand-over")]
     pub(crate) shards_file: Option<PathBuf>,
     /// Keep a shard this long after its last request or stream, for a service that saves after a delay
-    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration, help_heading = "Hand-over")]
     pub(crate) settle: Duration,
     #[command(flatten)]
     pub(crate) health: HealthOptions,
-    /// Send a request without a key to the local service, or refuse it with 400
-    #[arg(long, value_name = "HOW", value_enum, default_value = "refuse")]
-    pub(crate) no_key: NoKey,
     /// Ask for a shorter lease than the mesh's, so that a frozen machine's shards move sooner
-    #[arg(long, value_name = "DURATION", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", value_parser = duration, help_heading = "Placement and recovery")]
     pub(crate) lease: Option<Duration>,
     /// After a crash, keep the shards this long for an agent with the same name
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration)]
+    #[arg(help_heading = "Placement and recovery")]
     pub(crate) restart_wait: Duration,
     /// The peer's zone
-    #[arg(long, value_name = "NAME")]
+    #[arg(long, value_name = "NAME", help_heading = "Placement and recovery")]
     pub(crate) zone: Option<String>,
     /// The peer's relative capacity: twice the weight, twice the shards [default: 100]
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", help_heading = "Placement and recovery")]
     pub(crate) weight: Option<u32>,
     /// The folder of exit proofs [default: $MESH_RUN_DIR, or /tmp/meshkit-UID]
-    #[arg(long, value_name = "DIR", value_parser = api_input::path::parse)]
+    #[arg(long, value_name = "DIR", value_parser = api_input::path::parse, help_heading = "Placement and recovery")]
     pub(crate) state_dir: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) routing: RoutingOptions,
@@ -105,30 +109,31 @@ pub(crate) struct RoutingOptions {
     /// The place of a request's key: header:NAME, path:N, query:NAME or cookie:NAME; repeatable, the first match wins
     // It replaces the global flag `--key`, and the parser needs both to have one type.
     #[arg(long, value_name = "PLACE", value_parser = |text: &str| text.parse::<KeySource>().map(|_| PathBuf::from(text)))]
+    #[arg(help_heading = "Routing")]
     key: Vec<PathBuf>,
     /// Requests that a hot key's readers may serve: METHOD or METHOD:/PATH; repeatable [default: none]
-    #[arg(long, value_name = "RULE")]
+    #[arg(long, value_name = "RULE", help_heading = "Routing")]
     reads: Vec<RequestRule>,
     /// Requests that a move may cut, such as long polls: METHOD or METHOD:/PATH; repeatable [default: none]
-    #[arg(long, value_name = "RULE")]
+    #[arg(long, value_name = "RULE", help_heading = "Routing")]
     streams: Vec<RequestRule>,
     /// The address for /readyz, /livez, /metrics and /locate
     #[arg(long, value_name = "ADDRESS")]
     pub admin: Option<SocketAddr>,
     /// The longest wait for a key's owner
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration, help_heading = "Routing")]
     pub hold: Duration,
     /// The longest wait for running requests at a move, and for a process after SIGTERM
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration, help_heading = "Hand-over")]
     pub drain: Duration,
     /// The longest wait for running requests after SIGTERM [default: 25s, or 5s more than --drain]
-    #[arg(long, value_name = "DURATION", value_parser = positive_duration)]
+    #[arg(long, value_name = "DURATION", value_parser = positive_duration, help_heading = "Shutdown")]
     stop_timeout: Option<Duration>,
     /// The time for which requests are still forwarded after SIGTERM and the hand-over
-    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = duration, help_heading = "Shutdown")]
     pub linger: Duration,
     /// The longest wait for the start of a response
-    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = duration)]
+    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = duration, help_heading = "Routing")]
     pub response_timeout: Duration,
     #[command(flatten)]
     pub tls: TlsOptions,

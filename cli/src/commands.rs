@@ -36,7 +36,7 @@ use clap::Subcommand;
 
 use crate::{app::App, failure::Failure};
 
-/// The top-level commands.
+/// The top-level commands. `mesh --help` lists each under its group in `help.rs`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
     /// Manage data-plane peers: register, cordon, drain …
@@ -89,7 +89,7 @@ pub enum Command {
     /// Show the leader or transfer leadership
     #[command(subcommand)]
     Leader(leader::Verb),
-    /// Show the mesh's health: quorum, leader, lag, alarms
+    /// Show the mesh's status: quorum, leader, lag, alarms
     Status,
     /// Finalize an upgrade after every node runs the new release
     #[command(subcommand)]

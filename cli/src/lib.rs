@@ -32,6 +32,7 @@ mod document;
 mod failure;
 mod filters;
 mod hand_over;
+mod help;
 mod history_loss;
 mod labels;
 mod listing;
@@ -60,6 +61,7 @@ use clap::{CommandFactory as _, FromArgMatches as _};
 
 pub use args::Cli;
 pub use failure::Failure;
+pub use help::COMMAND_GROUPS;
 use output::errors;
 pub use streams::Streams;
 
@@ -210,7 +212,7 @@ fn command_name(matches: &clap::ArgMatches) -> String {
 
 /// Returns the command tree, for help, completions and tests.
 pub fn command() -> clap::Command {
-    allow_negative_numbers(Cli::command())
+    help::group_commands(allow_negative_numbers(Cli::command()))
 }
 
 /// Lets options take negative numbers, so that their own parsers report the valid range instead of "unexpected

@@ -18,16 +18,18 @@ const FILE_BYTES_MAX: u64 = 4 << 20;
 #[derive(Debug, Default, clap::Args)]
 pub(crate) struct TlsOptions {
     /// Serve TLS on --listen with this certificate (PEM)
-    #[arg(long, value_name = "FILE", value_parser = api_input::path::parse, requires = "tls_key")]
+    #[arg(long, value_name = "FILE", value_parser = api_input::path::parse, requires = "tls_key", help_heading = "TLS")]
     pub tls_cert: Option<PathBuf>,
     /// The key of that certificate (PEM)
     #[arg(long, value_name = "FILE", value_parser = api_input::path::parse, requires = "tls_cert")]
+    #[arg(help_heading = "TLS")]
     pub tls_key: Option<PathBuf>,
     /// Forward to agents over TLS, and trust this authority (PEM)
-    #[arg(long, value_name = "FILE", value_parser = api_input::path::parse)]
+    #[arg(long, value_name = "FILE", value_parser = api_input::path::parse, help_heading = "TLS")]
     pub tls_ca: Option<PathBuf>,
     /// The name in the agents' certificates [default: the host of each agent's address]
     #[arg(long, value_name = "NAME", requires = "tls_ca", value_parser = |name: &str| ServerName::try_from(name.to_owned()))]
+    #[arg(help_heading = "TLS")]
     pub tls_name: Option<ServerName<'static>>,
 }
 
