@@ -21,6 +21,7 @@ mod members;
 mod pipes;
 mod rebalance;
 mod records;
+mod reference;
 mod regions;
 mod services;
 mod shards;

@@ -1,4 +1,4 @@
-//! Generates `docs/configuration.md` from the declarations in `sections/`, and tests that the page is up to date.
+//! Generates `docs/reference/node-keys.md` from the declarations in `sections/`, and tests that it is up to date.
 
 #![allow(clippy::unwrap_used)]
 
@@ -15,7 +15,7 @@ const INTRODUCTION: &str = "\
 <!-- Generated from node/src/config/sections/. To update it, run the node's tests with UPDATE_GOLDEN=1. -->
 
 A node reads one TOML file, named by `meshkit-node --config FILE`. This page lists every table and key of that file.
-Settings of the whole mesh are not in the file: see [change a setting](runbooks/change-a-setting.md).
+Settings of the whole mesh are not in the file: see [mesh settings](settings.md).
 
 - `meshkit-node config print-default` prints a complete file with all defaults.
 - `meshkit-node --check-config --config FILE` checks a file. An unknown key or a value out of range is an error.
@@ -93,13 +93,13 @@ fn join_lines(docs: &[&str]) -> String {
 
 #[test]
 fn configuration_page_is_up_to_date() {
-    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/configuration.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("../docs/reference/node-keys.md");
     if std::env::var_os("UPDATE_GOLDEN").is_some() {
         std::fs::write(&path, page()).unwrap();
     }
     assert!(
         std::fs::read_to_string(&path).unwrap() == page(),
-        "docs/configuration.md is out of date; run this test with UPDATE_GOLDEN=1"
+        "docs/reference/node-keys.md is out of date; run this test with UPDATE_GOLDEN=1"
     );
 }
 

@@ -1,4 +1,4 @@
-//! Metrics: a node exports exactly the metrics in `docs/metrics.md`, in a valid format.
+//! Metrics: a node exports exactly the metrics in `docs/reference/metrics.md`, in a valid format.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,19 +14,19 @@ use harness::{
         records::{register, unique},
         wire::Wire,
     },
-    root,
     third_party::output_of,
     wait_for,
 };
 
-use super::promtool::remedy;
+use super::{golden, metric_help::PAGE, promtool::remedy};
 
 /// Each documented metric's type and labels, and true if it is exported from the start.
 type Documented = BTreeMap<String, (String, BTreeSet<String>, bool)>;
 
 fn documented() -> Documented {
-    let text = fs::read_to_string(root().join("docs/metrics.md")).unwrap();
+    let text = golden::read(PAGE);
     let rows = text.lines().filter_map(|line| line.strip_prefix("| `meshkit_"));
+    let rows = rows.filter(|row| !row.starts_with("agent_"));
     rows.map(|row| {
         let cells: Vec<&str> = row.split('|').map(str::trim).collect();
         let [name, kind, labels, help, shown] = cells[..5] else {
@@ -75,9 +75,7 @@ fn exported_metrics_match_the_documentation() {
     for line in text.lines() {
         if let Some(declared) = line.strip_prefix("# TYPE ") {
             let (name, kind) = declared.split_once(' ').unwrap();
-            let (documented, ..) = said
-                .get(name)
-                .unwrap_or_else(|| panic!("docs/metrics.md does not know {name}"));
+            let (documented, ..) = said.get(name).unwrap_or_else(|| panic!("{PAGE} does not know {name}"));
             assert_eq!(kind, documented, "{name}");
             shown.insert(name.to_owned());
             continue;
@@ -107,31 +105,6 @@ fn exported_metrics_match_the_documentation() {
     }
     for (name, (.., always)) in &said {
         assert!(!always || shown.contains(name), "{name} is documented and not shown");
-    }
-}
-
-/// Every documented metric occurs in the source, including those that are exported only after an event.
-#[test]
-fn documented_metrics_exist_in_the_source() {
-    let mut source = String::new();
-    for folder in ["api/server/src", "node/src", "controllers/src"] {
-        read_all(&root().join(folder), &mut source);
-    }
-    for name in documented().keys() {
-        let name = name.trim_end_matches("_total");
-        let short = name.strip_prefix("meshkit_api_").unwrap_or(name);
-        assert!(source.contains(&format!("\"{short}\"")), "{name} is counted nowhere");
-    }
-}
-
-fn read_all(folder: &std::path::Path, into: &mut String) {
-    for entry in fs::read_dir(folder).unwrap() {
-        let path = entry.unwrap().path();
-        if path.is_dir() {
-            read_all(&path, into);
-        } else if path.extension().is_some_and(|end| end == "rs") {
-            into.push_str(&fs::read_to_string(path).unwrap());
-        }
     }
 }
 
