@@ -110,7 +110,7 @@ impl Handler for DrainPeers {
 
 impl DrainPeers {
     /// Begins to drain the candidates that the selector matches.
-    pub(super) fn drain_among(
+    pub(in crate::handlers) fn drain_among(
         &self,
         view: &View<'_>,
         is_candidate: impl Fn(&Peer) -> bool,

@@ -37,7 +37,7 @@ impl Handler for SetConfig {
 
 impl SetConfig {
     /// Returns the overrides after this change.
-    pub(super) fn merged(&self, mesh: &MeshState) -> Result<Overrides, Rejection> {
+    pub(in crate::handlers) fn merged(&self, mesh: &MeshState) -> Result<Overrides, Rejection> {
         let mut overrides = current_overrides(mesh).clone();
         for name in &self.reset {
             // Settings of another release can be reset, even if this one does not know them.
