@@ -1,17 +1,22 @@
 """The vectors that all SDKs share (api/vectors)."""
 
 from itertools import pairwise
+from random import Random
 from typing import Any
 
 import pytest
 from devmesh import vectors
 from google.protobuf.json_format import ParseDict
+from grpc import StatusCode
 
 from meshkit import MeshError, Token, key_hash, shard_of, v1
 from meshkit._feed import Broken, Feed, Update
+from meshkit._generated.private_pb2 import Status
 from meshkit._keys import range_of
 from meshkit._member.meter import Sample, octiles
 from meshkit._router.shard_map import ABSENT, ShardMap
+from meshkit._transport.failure import from_status
+from meshkit._transport.nodes import Nodes, Role
 
 
 def test_keys_map_to_the_shared_shards() -> None:
@@ -82,3 +87,41 @@ def test_watch_resumes(case: dict[str, Any]) -> None:
             for event in feed.take(ParseDict(step["message"], v1.WatchMessage())):
                 if isinstance(event, Update):
                     shards = shards.updated(event, feed.mesh, feed.epoch, feed.resume_token)
+
+
+@pytest.mark.parametrize("case", vectors("outcomes")["cases"], ids=str)
+def test_failed_call_has_the_shared_outcome(case: dict[str, Any]) -> None:
+    headers: dict[str, str | bytes] = {"mesh-replayed": "true"} if case.get("replayed") else {}
+    if "problem" in case:
+        details, problem = Status(), ParseDict(case["problem"], v1.Problem())
+        details.details.add(type_url="type.googleapis.com/meshkit.v1.Problem", value=problem.SerializeToString())
+        headers["grpc-status-details-bin"] = details.SerializeToString()
+    status = next(status for status in StatusCode if status.value[0] == case["status"])
+    assert from_status("https://v1:1", status, "", headers).outcome.name.lower() == case["outcome"]
+
+
+class AlwaysZero(Random):
+    def random(self) -> float:
+        return 0.0
+
+
+@pytest.mark.parametrize("case", vectors("nodes")["cases"], ids=lambda case: case["name"])
+def test_choice_of_nodes_follows_the_shared_vectors(case: dict[str, Any]) -> None:
+    step: dict[str, Any] = {}
+    nodes, role = Nodes(AlwaysZero(), lambda: step["at"] / 1000), Role[case["role"].upper()]
+
+    def is_connected(endpoint: str) -> bool:
+        return endpoint not in step.get("disconnected", [])
+
+    for step in case["steps"]:
+        if "responded" in step:
+            listed = v1.NodeEndpoints(voters=case["voters"], read_only=step.get("readOnly", case["readOnly"]))
+            nodes.learn(step["responded"], listed)
+        if "down" in step:
+            nodes.mark_down(step["down"])
+        if "probes" in step:
+            assert nodes.begin_probes(role, step.get("watching"), is_connected) == step["probes"], step
+        if "preferred" in step:
+            assert nodes.preferred(role, is_connected) == step["preferred"], step
+        if "better" in step:
+            assert nodes.better(role, step["watching"]) == step["better"], step

@@ -144,6 +144,35 @@ mod tests {
         Error::from_status(&status)
     }
 
+    #[test]
+    fn outcomes_match_the_shared_vectors() {
+        let vectors: serde_json::Value = serde_json::from_str(include_str!("../../../vectors/outcomes.json")).unwrap();
+        let cases = vectors["cases"].as_array().unwrap();
+        for code in codes::Code::ALL {
+            assert!(
+                cases.iter().any(|case| case["problem"]["code"] == code.as_str()),
+                "no vector for {code:?}"
+            );
+        }
+        for case in cases {
+            let status = Code::from_i32(case["status"].as_i64().unwrap().try_into().unwrap());
+            let problem = Problem {
+                unchanged: case["problem"]["unchanged"] == true,
+                ..Problem::default()
+            };
+            let error = match case["problem"]["code"].as_str() {
+                Some(code) => answer_of(code, status, problem, case["replayed"] == true),
+                None => Error::from_status(&tonic::Status::new(status, "a proxy")),
+            };
+            let outcome = match classify_outcome(&error, false) {
+                Verdict::Unknown => "unknown",
+                Verdict::AttemptNotApplied => "refused",
+                Verdict::NeverApplied => "settled",
+            };
+            assert_eq!(case["outcome"], outcome, "{case}");
+        }
+    }
+
     /// Only codes that the state machine stores under the key settle the outcome. All others leave earlier attempts
     /// open.
     #[test]

@@ -1,5 +1,6 @@
 use parking_lot::Mutex;
 use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use serde_json::Value;
 use tokio::time::advance;
 
 use super::*;
@@ -186,4 +187,63 @@ async fn plaintext_and_malformed_addresses_are_dropped() {
     router.read_only = ["http://127.0.0.1:1", "no endpoint"].map(String::from).into();
     router.respond(&endpoint("v1"));
     assert_eq!(router.probes(Role::Router), []);
+}
+
+struct AlwaysZero;
+
+impl Entropy for AlwaysZero {
+    fn random(&self) -> u64 {
+        0
+    }
+
+    fn wall_ms(&self) -> u64 {
+        0
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn choice_of_nodes_follows_the_shared_vectors() {
+    let vectors: Value = serde_json::from_str(include_str!("../../../../vectors/nodes.json")).unwrap();
+    let node = |value: &Value| value.as_str().map(|text| text.parse::<Endpoint>().unwrap());
+    let list = |value: &Value| {
+        value
+            .as_array()
+            .map(|items| Vec::from_iter(items.iter().filter_map(node)))
+    };
+    let texts = |value: &Value| serde_json::from_value::<Vec<String>>(value.clone()).unwrap();
+    for case in vectors["cases"].as_array().unwrap() {
+        let role = if case["role"] == "peer" {
+            Role::Peer
+        } else {
+            Role::Router
+        };
+        let (mut nodes, start) = (Nodes::default(), Instant::now());
+        for step in case["steps"].as_array().unwrap() {
+            advance(Duration::from_millis(step["at"].as_u64().unwrap()) - start.elapsed()).await;
+            let place = format!("{}: {step}", case["name"]);
+            let (disconnected, watching) = (list(&step["disconnected"]).unwrap_or_default(), node(&step["watching"]));
+            let is_connected = |endpoint: &Endpoint| !disconnected.contains(endpoint);
+            if let Some(from) = node(&step["responded"]) {
+                let listed = NodeEndpoints {
+                    cluster: String::new(),
+                    voters: texts(&case["voters"]),
+                    read_only: texts(step.get("readOnly").unwrap_or(&case["readOnly"])),
+                };
+                nodes.learn(&from, listed, &AlwaysZero);
+            }
+            if let Some(down) = node(&step["down"]) {
+                nodes.mark_down(&down, &AlwaysZero);
+            }
+            if let Some(expected) = list(&step["probes"]) {
+                let probes = nodes.begin_probes(role, watching.as_ref(), is_connected, &AlwaysZero);
+                assert_eq!(probes, expected, "{place}");
+            }
+            if let Some(expected) = list(&step["preferred"]) {
+                assert_eq!(nodes.preferred(role, is_connected), expected, "{place}");
+            }
+            if let Some(expected) = step.get("better") {
+                assert_eq!(nodes.better(role, &watching.unwrap()), node(expected), "{place}");
+            }
+        }
+    }
 }
