@@ -74,7 +74,7 @@ impl Witness {
             .stdin(Stdio::null())
             .stdout(Stdio::null())
             .stderr(log.doing(self.log.display())?);
-        self.process = Some(Running::start(command)?);
+        self.process = Some(Running::start_needed("the witness", command)?);
         Ok(())
     }
 
