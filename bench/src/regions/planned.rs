@@ -2,12 +2,13 @@
 
 use std::{thread::sleep, time::Instant};
 
+use harness::{SOON, fleet::Fleet};
+
 use super::{
     Options, Report, promote,
     writers::{STEADY_WRITERS, Writers},
 };
 use crate::{Error, Result};
-use harness::{SOON, fleet::Fleet};
 
 pub fn measure(options: &Options, report: &mut Report) -> Result<()> {
     let regions = options.start()?;

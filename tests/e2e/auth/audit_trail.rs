@@ -14,6 +14,7 @@ use harness::{
         wire::Wire,
     },
     operator::watching::Watching,
+    presets::mesh_of_one,
     wait_for, wait_until,
 };
 use serde_json::{Value, json};
@@ -125,11 +126,7 @@ fn each_node_keeps_the_trail_in_files_without_gap_or_repeat() {
 
 #[test]
 fn failed_authentication_is_in_the_file_without_the_token_and_peers_cannot_read_the_trail() {
-    let options = Options {
-        nodes: 1,
-        ..Options::default()
-    };
-    let mesh = Mesh::start(options).unwrap();
+    let mesh = mesh_of_one();
     let token = own_shards_token(&mesh, "p1");
     let with_token = |token: &str| caller(&mesh, 1, Wire::H2, "read").bearer(token);
     with_token(&token)

@@ -17,6 +17,7 @@ use harness::{
         wire::{Caller, Reply, Wire, runtime},
     },
     operator::shell::sh,
+    presets::mesh_of_one,
     wait_until,
 };
 use http::{Request, Response, StatusCode};
@@ -292,11 +293,7 @@ fn revoking_an_address_in_other_capitals_ends_its_tokens_and_sessions() {
 fn watch_and_session_end_with_their_grant_but_outlast_other_changes() {
     let issuers = Issuers::start();
     let token = issuers.token("good", "k1", &issuers.rotate("k1"));
-    let mut mesh = Mesh::start(Options {
-        nodes: 1,
-        ..Options::default()
-    })
-    .unwrap();
+    let mut mesh = mesh_of_one();
     let file = mesh.node(1).unwrap().config.clone();
     let original = fs::read_to_string(&file).unwrap();
     let grant_to = |mesh: &mut Mesh, names: &[&str]| {

@@ -10,12 +10,14 @@ use harness::{
         records::register,
         wire::{Caller, Reply, Wire},
     },
-    operator::shell::{sh, sh_in_dev},
+    operator::{
+        restarts::stop_node,
+        shell::{run, sh, sh_in_dev},
+    },
     presets::stable_leader,
     wait_until,
 };
 use proto::methods::{self, Method, ResponseForm};
-use rustix::process::Signal;
 use serde_json::{Value, json};
 
 const ORDERS: &str = "mesh.operate:service/orders";
@@ -26,10 +28,6 @@ fn one_node() -> Options {
         nodes: 1,
         ..Options::default()
     }
-}
-
-fn run(mesh: &Mesh, line: &str) {
-    mesh.mesh(line.split(' ')).ok().unwrap();
 }
 
 /// Starts a mesh with the services `orders` and `carts`, and the registered peer `shared`.
@@ -464,8 +462,7 @@ fn released_leader_keeps_the_limit_of_a_forwarded_scope() {
     let mut mesh = Mesh::start_as(stable_leader(), Programs::RELEASED_NODE).unwrap();
     register(&mesh, "shared");
     let node = follower(&mesh);
-    mesh.signal(node, Signal::TERM).unwrap();
-    mesh.wait_for_exit(node, SOON).unwrap();
+    stop_node(&mut mesh, node);
     mesh.restart_as(node, "meshkit-node").unwrap();
     mesh.wait_ready(node, SOON).unwrap();
     assert_ne!(leader(&mesh), node);

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use harness::{Mesh, Options, Output, api::records::register, operator::shell::sh};
+use harness::{Mesh, Output, api::records::register, operator::shell::sh, presets::mesh_of_one};
 
 /// A file with every key, exactly as `mesh export` prints it.
 const EXPORT: &str = include_str!("golden/export.yaml");
@@ -19,11 +19,7 @@ namespaces:
 ";
 
 fn start(file: &str) -> Mesh {
-    let mesh = Mesh::start(Options {
-        nodes: 1,
-        ..Options::default()
-    })
-    .unwrap();
+    let mesh = mesh_of_one();
     register(&mesh, "p1");
     run(&mesh, file, "apply --wait", 0);
     mesh

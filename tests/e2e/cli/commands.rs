@@ -20,7 +20,7 @@ use harness::{
         wire::Wire,
     },
     on_one_mesh,
-    presets::{stable_leader_with_drains, start_with_slow_drains},
+    presets::{mesh_of_one, stable_leader_with_drains, start_with_slow_drains},
     wait_until,
 };
 use rustix::process::Signal;
@@ -503,11 +503,7 @@ fn listing_a_long_history_without_a_match_ends() {
     /// More revisions than two pages scan.
     const REVISIONS: u64 = 41_000;
     const CALLERS: u64 = 256;
-    let mesh = &Mesh::start(Options {
-        nodes: 1,
-        ..Options::default()
-    })
-    .unwrap();
+    let mesh = &mesh_of_one();
     let sdk = client(mesh, "admin");
     wait(async {
         let mut callers = tokio::task::JoinSet::new();

@@ -6,6 +6,8 @@ use harness::{
     Mesh, Options,
     api::{clients::caller, records::register, wire::Wire},
     on_one_mesh,
+    operator::shell::run,
+    presets::mesh_of_one,
 };
 use serde_json::json;
 
@@ -19,18 +21,10 @@ on_one_mesh! {
     resume_token_may_have_blanks_around_it,
 }
 
-fn run(mesh: &Mesh, line: &str) -> String {
-    mesh.mesh(line.split(' ')).ok().unwrap().stdout
-}
-
 /// Has its own mesh, because it compares two lists of all peers.
 #[test]
 fn filters_match_bare_ids_and_any_case() {
-    let mesh = &Mesh::start(Options {
-        nodes: 1,
-        ..Options::default()
-    })
-    .unwrap();
+    let mesh = &mesh_of_one();
     for id in ["edge-1", "edge-11", "edge-2"] {
         register(mesh, id);
     }

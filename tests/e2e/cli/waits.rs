@@ -1,6 +1,6 @@
 //! `--wait` for changes that need an approval.
 
-use harness::{Mesh, Options, Output, SOON, api::records::register, wait_for};
+use harness::{Mesh, Output, SOON, api::records::register, presets::mesh_of_one, wait_for};
 
 /// Runs a command with `--wait`, while a second administrator approves or rejects its request.
 fn decided(mesh: &Mesh, line: &str, decision: &str) -> Output {
@@ -30,11 +30,7 @@ fn decided(mesh: &Mesh, line: &str, decision: &str) -> Output {
 
 #[test]
 fn wait_succeeds_only_once_the_approved_change_is_done() {
-    let mesh = Mesh::start(Options {
-        nodes: 1,
-        ..Options::default()
-    })
-    .unwrap();
+    let mesh = mesh_of_one();
     let run = |line: &str| mesh.mesh(line.split(' '));
     for peer in ["a", "b", "c", "d"] {
         register(&mesh, peer);

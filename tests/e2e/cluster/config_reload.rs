@@ -3,11 +3,12 @@
 use std::{fs, path::Path};
 
 use harness::{
-    Mesh, Options, SOON,
+    Mesh, SOON,
     api::{
         clients::{tls, wait},
         wire::{Caller, Connection, Wire, runtime},
     },
+    presets::mesh_of_one,
     wait_until,
 };
 use http::Request;
@@ -27,11 +28,7 @@ fn status(connection: &mut Connection, address: &str, token: &str) -> u16 {
 
 #[test]
 fn keys_and_log_level_are_reloaded_without_dropping_a_connection() {
-    let mut mesh = Mesh::start(Options {
-        nodes: 1,
-        ..Options::default()
-    })
-    .unwrap();
+    let mut mesh = mesh_of_one();
     let node = mesh.node(1).unwrap().clone();
     let address = node.api.strip_prefix("https://").unwrap().to_owned();
     let old = mesh.info().tokens.read.clone();

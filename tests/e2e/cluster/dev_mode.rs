@@ -4,7 +4,9 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::Duration;
 
-use harness::{DevFile, Mesh, Options, Output, Programs, Running, free_base_port, wait_for, wait_until};
+use harness::{
+    DevFile, Mesh, Options, Output, Programs, Running, free_base_port, presets::mesh_of_one, wait_for, wait_until,
+};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
@@ -69,11 +71,7 @@ fn killed_node_is_reported_and_can_be_restarted() {
 
 #[test]
 fn tokens_have_their_scopes() {
-    let mesh = Mesh::start(Options {
-        nodes: 1,
-        ..Options::default()
-    })
-    .unwrap();
+    let mesh = mesh_of_one();
     let register = ["peers", "register", "p1", "--endpoint", "127.0.0.1:9001"];
     mesh.mesh_as("read", register).expect_code(4).unwrap();
     mesh.mesh_as("operate", register).ok().unwrap();

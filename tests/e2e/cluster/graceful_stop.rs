@@ -24,7 +24,7 @@ use harness::{
         wire::{Caller, Reply, Wire, runtime, start_h2},
     },
     operator::restarts::{start_again, stop_before_leader_responds},
-    presets::pausable_leader,
+    presets::{mesh_of_one, pausable_leader},
     wait_until,
 };
 use http::Request;
@@ -159,11 +159,7 @@ impl rustls::KeyLog for StopInHandshake {
 #[test]
 fn request_after_a_slow_handshake_is_served_or_cleanly_refused_while_node_stops() {
     for wire in [Wire::H3, Wire::H1] {
-        let mut mesh = Mesh::start(Options {
-            nodes: 1,
-            ..Options::default()
-        })
-        .unwrap();
+        let mut mesh = mesh_of_one();
         let pid = Pid::from_raw(mesh.node(1).unwrap().pid.cast_signed()).unwrap();
         let mut at = caller(&mesh, 1, wire, "operate");
         at.tls = at.tls.with_key_log(StopInHandshake(pid, address(&mesh, 1)));

@@ -3,10 +3,9 @@
 use harness::{
     Mesh, Options,
     api::{
-        clients::caller,
-        nodes::leader,
+        nodes::admin_over,
         records::{dry_then_wet, registration, unique},
-        wire::{Caller, Reply, Wire},
+        wire::{Reply, Wire},
     },
     on_one_mesh,
 };
@@ -29,10 +28,6 @@ fn turn() -> std::sync::MutexGuard<'static, ()> {
     TURN.lock().unwrap_or_else(std::sync::PoisonError::into_inner)
 }
 
-fn at(mesh: &Mesh, wire: Wire) -> Caller {
-    caller(mesh, leader(mesh), wire, "admin")
-}
-
 fn setting(reply: &Reply, name: &str) -> Value {
     let items = reply.json["items"].as_array().unwrap();
     items.iter().find(|item| item["name"] == name).unwrap().clone()
@@ -49,7 +44,7 @@ fn set(settings: Value) -> Value {
 fn settings_are_set_kept_and_rolled_back(mesh: &Mesh) {
     let _turn = turn();
     for wire in WIRES {
-        let at = at(mesh, wire);
+        let at = admin_over(mesh, wire);
         let before = at.call("GetConfig", json!({})).ok();
         assert_eq!(setting(&before, "limits.peers")["default"], 10_000);
         let request = json!({
@@ -122,7 +117,7 @@ fn settings_are_set_kept_and_rolled_back(mesh: &Mesh) {
         at.call("PatchConfig", set(reset)).ok();
     }
     // A change applies to the next command.
-    let at = at(mesh, Wire::H2);
+    let at = admin_over(mesh, Wire::H2);
     at.call("PatchConfig", set(json!({ "limits.peers": 1 }))).ok();
     at.call("RegisterPeer", registration(&unique("first"))).ok();
     at.call("RegisterPeer", registration(&unique("second")))
@@ -134,7 +129,7 @@ fn settings_are_set_kept_and_rolled_back(mesh: &Mesh) {
 fn a_dry_run_equals_the_commit(mesh: &Mesh) {
     let _turn = turn();
     for wire in WIRES {
-        let at = at(mesh, wire);
+        let at = admin_over(mesh, wire);
         let before = at.call("GetConfig", json!({})).ok();
         let start = before.json["changedRevision"].clone();
         for (rpc, request) in [
@@ -160,7 +155,7 @@ fn a_dry_run_equals_the_commit(mesh: &Mesh) {
 fn invalid_settings_are_refused_and_change_nothing(mesh: &Mesh) {
     let _turn = turn();
     for wire in WIRES {
-        let at = at(mesh, wire);
+        let at = admin_over(mesh, wire);
         let before = at.call("GetConfig", json!({})).ok();
         for (settings, says) in [
             (json!({ "limits.peers": 0 }), "1 to 1000000"),

@@ -15,6 +15,7 @@ use harness::{
         records::{register, unique},
     },
     operator::members::{caught_up, invite, promote},
+    presets::mesh_of_one,
     wait_until,
 };
 use rustix::process::Signal;
@@ -201,11 +202,7 @@ fn unsafe_promotions_and_removals_are_refused() {
 
 #[test]
 fn the_last_voter_stays() {
-    let mesh = Mesh::start(Options {
-        nodes: 1,
-        ..Options::default()
-    })
-    .unwrap();
+    let mesh = mesh_of_one();
     for force in [false, true] {
         admin(&mesh)
             .call("RemoveMember", json!({ "id": 1, "force": force }))

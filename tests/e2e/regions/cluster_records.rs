@@ -4,8 +4,7 @@ use harness::{
     Mesh, Options,
     api::{
         audit::audit,
-        clients::caller,
-        nodes::leader,
+        nodes::admin_over,
         records::{dry_then_wet, unique},
         wire::{Caller, Reply, Wire},
     },
@@ -23,10 +22,6 @@ on_one_mesh! {
 }
 
 const WIRES: [Wire; 3] = [Wire::H1, Wire::H2, Wire::Grpc];
-
-fn at(mesh: &Mesh, wire: Wire) -> Caller {
-    caller(mesh, leader(mesh), wire, "admin")
-}
 
 fn descriptor(id: &str) -> Value {
     json!({
@@ -47,7 +42,7 @@ fn get(at: &Caller, id: &str) -> Reply {
 
 fn a_descriptor_is_written_and_replaced_whole(mesh: &Mesh) {
     for wire in WIRES {
-        let (at, id) = (at(mesh, wire), unique("cluster"));
+        let (at, id) = (admin_over(mesh, wire), unique("cluster"));
         let told = json!({ "reason": "new region", "ticket": "CHG-7" });
         let made = at.call("ApplyCluster", with(descriptor(&id), told)).ok();
         for (name, value) in descriptor(&id).as_object().unwrap() {
@@ -101,13 +96,13 @@ fn a_descriptor_is_written_and_replaced_whole(mesh: &Mesh) {
             ("new region", "CHG-7")
         );
     }
-    let active = get(&at(mesh, Wire::H2), "dev-1");
+    let active = get(&admin_over(mesh, Wire::H2), "dev-1");
     assert_eq!((active.str("state"), active.str("readiness")), ("ACTIVE", "READY"));
 }
 
 fn a_dry_run_equals_the_commit(mesh: &Mesh) {
     for wire in WIRES {
-        let (at, id) = (at(mesh, wire), unique("cluster"));
+        let (at, id) = (admin_over(mesh, wire), unique("cluster"));
         for request in [
             descriptor(&id),
             with(descriptor(&id), json!({ "state": "MAINTENANCE", "region": "eu-north" })),
@@ -124,7 +119,7 @@ fn a_dry_run_equals_the_commit(mesh: &Mesh) {
 
 fn invalid_descriptors_are_refused_and_change_nothing(mesh: &Mesh) {
     for wire in WIRES {
-        let (at, id) = (at(mesh, wire), unique("cluster"));
+        let (at, id) = (admin_over(mesh, wire), unique("cluster"));
         for (field, more) in [
             ("owners", json!({ "owners": [] })),
             ("owners", json!({ "owners": [""] })),
@@ -154,7 +149,7 @@ fn invalid_descriptors_are_refused_and_change_nothing(mesh: &Mesh) {
 
 fn promote_and_demote_need_confirmation_and_name_the_missing_precondition(mesh: &Mesh) {
     for wire in WIRES {
-        let (at, id) = (at(mesh, wire), unique("cluster"));
+        let (at, id) = (admin_over(mesh, wire), unique("cluster"));
         let made = at.call("ApplyCluster", descriptor(&id)).ok();
         for (rpc, id, code) in [
             ("PromoteCluster", id.as_str(), "replication_not_configured"),

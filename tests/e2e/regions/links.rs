@@ -10,13 +10,14 @@ use std::{
 
 use bytes::Bytes;
 use harness::{
-    Mesh, Options, RegionOptions, Regions, SOON, Site,
+    RegionOptions, Regions, SOON, Site,
     api::{
         clients::tls,
         records::unique,
         wire::{Caller, Tls, Wire},
     },
     operator::shell::shell,
+    presets::mesh_of_one,
     root, wait_until,
 };
 use rustix::process::Signal;
@@ -357,11 +358,7 @@ fn witness_refuses_a_locked_directory_damaged_state_and_an_unknown_key() {
 fn sample_configurations_pass_with_the_commands_of_their_readme() {
     let samples = root().join("deploy/regions");
     let readme = fs::read_to_string(samples.join("README.md")).unwrap();
-    let mesh = Mesh::start(Options {
-        nodes: 1,
-        ..Options::default()
-    })
-    .unwrap();
+    let mesh = mesh_of_one();
     let descriptor = mesh.mesh(["clusters", "get", "dev-1", "-o", "json"]).json().unwrap();
     // The sample's host name must not be dialled.
     let witness = TcpListener::bind("127.0.0.1:0").unwrap();

@@ -1,7 +1,7 @@
 //! The clients of release 0.2.0 meet an elastic namespace: they are refused, or see only the fixed shards.
 
 use harness::{
-    Mesh,
+    operator::shell::run,
     presets::mesh_of_one,
     third_party::{client_command, clients, ended_well},
 };
@@ -27,10 +27,6 @@ with meshkit.Member.join("shop", "127.0.0.1:9002", timeout=60) as member:
     with meshkit.Router.connect("carts", timeout=60) as router:
         print(router.call("key", lambda owner: owner.peer))
 "#;
-
-fn run(mesh: &Mesh, line: &str) -> String {
-    mesh.mesh(line.split(' ')).ok().unwrap().stdout
-}
 
 #[test]
 #[cfg_attr(missing = "sdk", ignore = "needs sdk")]

@@ -22,9 +22,10 @@ use harness::{
         sse,
         wire::{Caller, Wire},
     },
-    free_addresses, wait_until,
+    free_addresses,
+    operator::restarts::stop_node,
+    wait_until,
 };
-use rustix::process::Signal;
 use serde_json::Value;
 use statemachine::{
     self as sm, ClusterId, FEATURE_LEVEL,
@@ -95,8 +96,7 @@ fn start(mesh: &mut Mesh) {
 }
 
 fn stop(mesh: &mut Mesh) {
-    mesh.signal(1, Signal::TERM).unwrap();
-    mesh.wait_for_exit(1, SOON).unwrap();
+    stop_node(mesh, 1);
 }
 
 /// Asserts that every revision of the release's backup, including its digest, is bit-identical in this mesh.

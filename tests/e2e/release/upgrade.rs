@@ -18,6 +18,7 @@ use harness::{
     },
     operator::{
         members::{caught_up, invite, promote, shrink},
+        restarts::stop_node,
         rotation::rekey,
         runbooks::steps_of,
         shell::sh,
@@ -26,12 +27,11 @@ use harness::{
     wait_until,
 };
 use proto::v1::{GetPeerRequest, PatchPeerRequest};
-use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::{LATEST, includes};
 
-const RUNBOOK: &str = "../upgrade.md";
+const RUNBOOK: &str = "operating/upgrade.md";
 /// The version of the latest release, and the highest feature level that it supports.
 const OLD: &str = LATEST.version;
 const OLD_LEVEL: u32 = LATEST.level;
@@ -62,14 +62,9 @@ fn typed(mesh: &Mesh, node: u64, command: &str) -> Output {
 
 /// Stops a node gracefully and starts it with another program, like `systemctl restart` after a package upgrade.
 fn replaced(mesh: &mut Mesh, node: u64, program: &str) {
-    stopped(mesh, node);
+    stop_node(mesh, node);
     mesh.restart_as(node, program).unwrap();
     mesh.wait_ready(node, SOON).unwrap();
-}
-
-fn stopped(mesh: &mut Mesh, node: u64) {
-    mesh.signal(node, Signal::TERM).unwrap();
-    mesh.wait_for_exit(node, SOON).unwrap();
 }
 
 /// Starts a node with the released program, which must exit with code 3 and log `why`. Returns its log.
@@ -269,7 +264,7 @@ fn the_released_program_does_not_take_a_newer_snapshot() {
     run(&mesh, [NEW; 3]);
     agreed(&mesh);
     let away = follower(&mesh);
-    stopped(&mut mesh, away);
+    stop_node(&mut mesh, away);
     mesh.mesh(["upgrade", "finalize", "--yes"]).ok().unwrap();
     let others: Vec<_> = mesh.ids().into_iter().filter(|node| *node != away).collect();
     write_until_purged(&mesh, &others, log_index(&mesh, leader(&mesh), "last"));
@@ -331,7 +326,7 @@ fn rolled(mesh: &mut Mesh, load: &Load) {
     for node in order {
         for command in step("One node after the other") {
             if command.starts_with("systemctl restart ") {
-                stopped(mesh, node);
+                stop_node(mesh, node);
                 // Keys may be replaced meanwhile, in any order.
                 rekey(mesh, node);
                 mesh.restart(node).unwrap();
@@ -412,7 +407,7 @@ fn all_rolled_back_and_upgraded_again(mesh: &mut Mesh, load: &Load) {
 /// Finalizes by the runbook while one node is down that has reported support for the new level. Returns that node.
 fn finalized_without_one(mesh: &mut Mesh, load: &Load) -> u64 {
     let away = follower(mesh);
-    stopped(mesh, away);
+    stop_node(mesh, away);
     for command in step("Finalize") {
         let output = typed(mesh, 1, &command);
         if output.code == Some(6) && output.stderr.contains("--yes") {
@@ -444,7 +439,7 @@ fn the_released_program_stays_out(mesh: &mut Mesh, load: &Load, away: u64) {
 
     // This node's data has the new level.
     let other = mesh.ids().into_iter().find(|node| *node != away).unwrap();
-    stopped(mesh, other);
+    stop_node(mesh, other);
     refuses_to_run(mesh, other, &format!("the mesh is at feature level {NEW_LEVEL}"));
     goes_on(load, 5);
     mesh.restart(other).unwrap();

@@ -10,7 +10,7 @@ use std::{
 };
 
 use api_client::shards::key_hash;
-use harness::{Mesh, Options, Signal, wait_until};
+use harness::{Mesh, Signal, presets::mesh_of_one, wait_until};
 use proto::v1::{Shard, shard::Status};
 use serde_json::Value;
 
@@ -22,14 +22,6 @@ use super::{
 const HOOKS: &str = "--cache hooks --hooks http://{upstream}/hooks";
 /// A key with three shares of load needs seven readers or more. At a low rate of requests, the leader may choose fewer.
 const READERS_MIN: usize = 4;
-
-fn start_mesh() -> Mesh {
-    let options = Options {
-        nodes: 1,
-        ..Options::default()
-    };
-    Mesh::start(options).unwrap()
-}
 
 fn range_of(shard: &Shard) -> String {
     let range = shard.range.as_ref().unwrap();
@@ -63,7 +55,7 @@ fn even_keys() -> Vec<String> {
 /// machine checks it in simulated time.
 #[test]
 fn key_with_30_percent_of_the_load_is_isolated_and_readers_share_its_reads() {
-    let mesh = start_mesh();
+    let mesh = mesh_of_one();
     // A new fleet would take five minutes to fill.
     run(&mesh, "config set rebalance.ramp=0s --yes");
     check_hot_key(&mesh);
@@ -72,7 +64,7 @@ fn key_with_30_percent_of_the_load_is_isolated_and_readers_share_its_reads() {
 /// Takes minutes, so `./check long` runs it.
 #[test]
 fn hot_key_is_isolated_and_shared_with_the_default_ramp_and_rests() {
-    check_hot_key(&start_mesh());
+    check_hot_key(&mesh_of_one());
 }
 
 fn check_hot_key(mesh: &Mesh) {
@@ -172,7 +164,7 @@ fn merge_again(service: &Service<'_>, parent: &Shard) {
 #[test]
 fn splits_and_merges_fail_no_request_and_lose_no_update_beside_a_fixed_namespace() {
     const KEYS: usize = 23;
-    let mesh = start_mesh();
+    let mesh = mesh_of_one();
     run(&mesh, "config set rebalance.ramp=0s --yes");
     let (orders, carts) = (
         Service::create(&mesh, "orders", ""),

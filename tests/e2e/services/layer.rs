@@ -20,6 +20,7 @@ use axum::{
 use harness::{
     Mesh, SOON,
     api::clients::{client, wait},
+    presets::mesh_of_one,
     wait_until,
 };
 use http::{HeaderMap, Request};
@@ -90,11 +91,7 @@ impl Fleet {
     }
 
     fn with_flags(flags: &str) -> Self {
-        let options = harness::Options {
-            nodes: 1,
-            ..harness::Options::default()
-        };
-        let mesh = Mesh::start(options).unwrap();
+        let mesh = mesh_of_one();
         run(&mesh, "config set rebalance.ramp=0s --yes");
         run(&mesh, &format!("namespaces create web --service web {flags} --yes"));
         let store = Store {

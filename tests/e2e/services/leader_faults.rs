@@ -9,14 +9,14 @@ use std::{
 };
 
 use harness::{
-    Clock, Mesh, Options, SOON, Signal,
+    Clock, Mesh, Options, SOON,
     api::{
         clients::{address, caller, forwarding_caller},
         nodes::{follower, leader},
         records::{register, registration, unique},
         wire::Wire,
     },
-    operator::alarms::until_alarms,
+    operator::{alarms::until_alarms, restarts::stop_node},
     sickness::{Crawl, Fsync, SickDisks},
     wait_until,
 };
@@ -220,7 +220,6 @@ fn owners_stop_without_a_majority_and_resume_with_it() {
 }
 
 fn restart(mesh: &mut Mesh, node: u64, start: impl FnOnce(&mut Mesh)) {
-    mesh.signal(node, Signal::TERM).unwrap();
-    mesh.wait_for_exit(node, SOON).unwrap();
+    stop_node(mesh, node);
     start(mesh);
 }

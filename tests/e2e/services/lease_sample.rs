@@ -9,7 +9,7 @@ use std::{
     thread::JoinHandle,
 };
 
-use harness::{Mesh, Options, Running, SOON, wait_for};
+use harness::{Mesh, Running, SOON, presets::mesh_of_one, wait_for};
 use rustix::process::Signal;
 
 struct Sample {
@@ -19,11 +19,7 @@ struct Sample {
 
 impl Sample {
     fn new() -> Self {
-        let mesh = Mesh::start(Options {
-            nodes: 1,
-            ..Options::default()
-        })
-        .unwrap();
+        let mesh = mesh_of_one();
         mesh.mesh("namespaces create leases --shards 1 --service leases --yes --reason test".split(' '))
             .ok()
             .unwrap();

@@ -1,6 +1,6 @@
 //! Members whose join the mesh has lost, and with it their secret.
 
-use harness::{Mesh, Options, RegionOptions, Regions, SOON, wait_until};
+use harness::{Mesh, RegionOptions, Regions, SOON, presets::mesh_of_one, wait_until};
 
 use super::{Services, create_with_token, for_each_sdk, run, shorten_leases};
 
@@ -39,11 +39,7 @@ fn members_whose_join_was_lost_in_an_emergency_failover_join_the_new_region(sdk:
 }
 
 fn members_whose_join_was_lost_in_a_restore_join_again(sdk: &str) {
-    let mut mesh = Mesh::start(Options {
-        nodes: 1,
-        ..Options::default()
-    })
-    .unwrap();
+    let mut mesh = mesh_of_one();
     create_service(&mesh, sdk);
     let backup = mesh.scratch().join("before-joins.backup");
     run(&mesh, &format!("backup save {}", backup.display()));

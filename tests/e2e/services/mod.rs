@@ -30,7 +30,12 @@ use api_client::{
     peer::Member,
 };
 use harness::{
-    Mesh, SOON, Scripted, api::clients::wait, operator::rotation::play_rotation, root, third_party::clients, wait_until,
+    Mesh, SOON, Scripted,
+    api::clients::wait,
+    operator::{rotation::play_rotation, shell::run},
+    root,
+    third_party::clients,
+    wait_until,
 };
 
 /// The SDKs, which also name their services. Each service has one member, so that every member owns a shard.
@@ -55,10 +60,6 @@ macro_rules! for_each_sdk {
     )*};
 }
 use for_each_sdk;
-
-fn run(mesh: &Mesh, line: &str) -> String {
-    mesh.mesh(line.split(' ')).ok().unwrap().stdout
-}
 
 fn shell(mesh: &Mesh, command: &str) {
     play_rotation(mesh, &[command.to_owned()]);

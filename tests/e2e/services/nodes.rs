@@ -5,6 +5,7 @@ use std::{collections::BTreeSet, fs};
 use harness::{
     Mesh, Options, SOON,
     api::{metrics::counted, nodes::leader},
+    presets::mesh_of_one,
     wait_until,
 };
 
@@ -33,11 +34,7 @@ fn start(mesh: &Mesh, sdk: &str, nodes: &[u64]) -> Services {
 }
 
 fn router_follows_read_only_nodes_without_a_snapshot(sdk: &str) {
-    let options = Options {
-        nodes: 1,
-        ..Options::default()
-    };
-    let mut mesh = Mesh::start(options).unwrap();
+    let mut mesh = mesh_of_one();
     let mut services = start(&mesh, sdk, &[1]);
     let at_start = snapshots(&mesh, 1);
     // Waits until the router watches `node`. The member's watch stays on the voter.

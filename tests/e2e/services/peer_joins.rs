@@ -24,7 +24,7 @@ use harness::{
     disks::{fill, low_disk_limits, on_a_small_disk},
     operator::{
         alarms::{until_alarms, until_unhealthy},
-        shell::sh_in_dev,
+        shell::{run, sh_in_dev},
     },
     wait_for, wait_until,
 };
@@ -34,10 +34,6 @@ use tonic::codegen::BoxFuture;
 
 const SHARDS: usize = 8;
 const SHORT_LEASES: &str = "config set presence.lease=3s presence.suspect_after=2s presence.drift=200ms --yes";
-
-fn run(mesh: &Mesh, line: &str) -> String {
-    mesh.mesh(line.split(' ')).ok().unwrap().stdout
-}
 
 /// Starts one node with the service `orders`.
 fn start() -> Mesh {

@@ -21,7 +21,10 @@ use harness::{
         wire::Wire,
     },
     disks::low_disk_limits,
-    operator::alarms::{alarms, until_alarms},
+    operator::{
+        alarms::{alarms, until_alarms},
+        restarts::stop_node,
+    },
     wait_for, wait_until,
 };
 use proto::v1::{GetPeerRequest, PatchPeerRequest};
@@ -31,7 +34,7 @@ use serde_json::json;
 use super::host::play;
 use crate::services::serving::Serving;
 
-const RUNBOOK: &str = "corrupt-node.md";
+const RUNBOOK: &str = "runbooks/corrupt-node.md";
 
 /// Flushes only at shutdown. Without new files, no compaction finds a flip before the scrub does.
 const NO_FLUSHES: (&str, u64) = ("STORAGE__STATE_FLUSH_INTERVAL_MS", 3_600_000);
@@ -42,8 +45,7 @@ fn scrub_finds_a_flip_on_disk_although_the_data_is_cached() {
     write(&mesh, "p1");
     let victim = follower(&mesh);
     // A restart flushes the state to disk, then reads and caches it.
-    mesh.signal(victim, Signal::TERM).unwrap();
-    mesh.wait_for_exit(victim, SOON).unwrap();
+    stop_node(&mut mesh, victim);
     mesh.restart(victim).unwrap();
     mesh.wait_ready(victim, SOON).unwrap();
     agreed(&mesh);

@@ -9,9 +9,9 @@ use harness::{
     api::{
         audit::{audit, verify_audit},
         clients::{caller, client, wait},
-        nodes::{agreed, follower, leader},
+        nodes::{admin_over, agreed, follower, leader},
         records::{register, unique},
-        wire::{Caller, Wire},
+        wire::Wire,
     },
     presets::stable_leader,
     wait_for,
@@ -20,10 +20,6 @@ use serde_json::{Value, json};
 
 /// The minimum retention of idempotency keys. Younger history cannot be compacted.
 const NEEDED: Duration = Duration::from_secs(60);
-
-fn at(mesh: &Mesh, wire: Wire) -> Caller {
-    caller(mesh, leader(mesh), wire, "admin")
-}
 
 fn floor(mesh: &Mesh, node: u64) -> u64 {
     let shown = mesh
@@ -36,7 +32,7 @@ fn floor(mesh: &Mesh, node: u64) -> u64 {
 
 /// Makes writes of three kinds.
 fn write(mesh: &Mesh, rounds: usize) {
-    let at = at(mesh, Wire::H2);
+    let at = admin_over(mesh, Wire::H2);
     for round in 0..rounds {
         let id = unique("peer");
         register(mesh, &id);
@@ -52,7 +48,7 @@ fn compaction_removes_old_history_and_keeps_the_rest_verifiable() {
     let mut options = stable_leader();
     options.environment.push(often);
     let mut mesh = Mesh::start(options).unwrap();
-    let leads = at(&mesh, Wire::H2);
+    let leads = admin_over(&mesh, Wire::H2);
     let once = json!({ "id": "kept", "endpoints": ["127.0.0.1:9000"], "idempotencyKey": "kept-1" });
     leads.call("RegisterPeer", once.clone()).ok();
     // Sets the shortest allowed retention of idempotency keys.
@@ -85,7 +81,9 @@ fn compaction_removes_old_history_and_keeps_the_rest_verifiable() {
     }
     everything_below_is_refused(&mesh, floor_now, &first_page.json, &peers_page.json, &old_config.json);
     // The key was stored under the longer retention, but its response is compacted.
-    let retry = at(&mesh, Wire::H2).call("RegisterPeer", once).refused("compacted");
+    let retry = admin_over(&mesh, Wire::H2)
+        .call("RegisterPeer", once)
+        .refused("compacted");
     assert_eq!(retry.json["revision"], floor_now);
     trail_still_verifies(&mesh, exported, floor_now);
 
@@ -105,11 +103,11 @@ fn compaction_removes_old_history_and_keeps_the_rest_verifiable() {
 }
 
 fn early_compaction_is_refused(mesh: &Mesh, to: u64) {
-    let at_once = at(mesh, Wire::H2).call("CompactHistory", json!({ "revision": to }));
+    let at_once = admin_over(mesh, Wire::H2).call("CompactHistory", json!({ "revision": to }));
     let refused = at_once.refused("history_in_use");
     assert_eq!(refused.json["retryable"], json!(false));
     for wire in [Wire::H1, Wire::H2, Wire::Grpc] {
-        let at = at(mesh, wire);
+        let at = admin_over(mesh, wire);
         let wrong = [
             json!({}),
             json!({ "revision": 1, "keepMs": 5 }),
@@ -150,12 +148,12 @@ fn compacted(mesh: &Mesh, to: u64) -> u64 {
     let dry = wait_for(NEEDED * 3, "history old enough", || {
         std::thread::sleep(Duration::from_millis(500));
         register(mesh, &unique("tick"));
-        let reply = at(mesh, Wire::Grpc).call("CompactHistory", request(true));
+        let reply = admin_over(mesh, Wire::Grpc).call("CompactHistory", request(true));
         reply.is_ok().then_some(reply)
     });
     let dry = dry.unwrap();
     assert_eq!(floor(mesh, leader(mesh)), 1, "a dry run changes nothing");
-    let wet = at(mesh, Wire::Grpc).call("CompactHistory", request(false)).ok();
+    let wet = admin_over(mesh, Wire::Grpc).call("CompactHistory", request(false)).ok();
     assert_eq!(wet.json["oldestRevision"], dry.json["oldestRevision"]);
     wet.json["oldestRevision"].as_u64().unwrap()
 }
@@ -198,7 +196,7 @@ fn everything_below_is_refused(mesh: &Mesh, floor: u64, audit: &Value, peers: &V
             .collect();
         assert_eq!(revisions(&kept.json), expected);
     }
-    let at = at(mesh, Wire::H2);
+    let at = admin_over(mesh, Wire::H2);
     let refused = at
         .call("RollbackConfig", json!({ "toRevision": 2 }))
         .refused("compacted");
@@ -255,7 +253,7 @@ fn trail_still_verifies(mesh: &Mesh, exported: &str, floor: u64) {
 fn retention_compacts_automatically(mesh: &Mesh, floor_before: u64) {
     let client = client(mesh, "admin");
     let settings = json!({ "settings": { "retention.history_revisions": 40 } });
-    at(mesh, Wire::H2).call("PatchConfig", settings).ok();
+    admin_over(mesh, Wire::H2).call("PatchConfig", settings).ok();
     let moved = wait_for(NEEDED * 3, "the floor to move by itself", || {
         std::thread::sleep(Duration::from_millis(500));
         register(mesh, &unique("tick"));

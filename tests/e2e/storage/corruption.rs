@@ -27,9 +27,10 @@ use harness::{
         nodes::agreed,
         records::register,
     },
+    operator::restarts::stop_node,
+    presets::mesh_of_one,
 };
 use proto::v1::PatchPeerRequest;
-use rustix::process::Signal;
 
 use super::data::copy;
 
@@ -201,11 +202,7 @@ fn torn_tail(mesh: &mut Mesh, kept: &Path, data: &Path) {
 
 #[test]
 fn a_directory_in_use_and_a_foreign_one_are_refused() {
-    let mut mesh = Mesh::start(Options {
-        nodes: 1,
-        ..Options::default()
-    })
-    .unwrap();
+    let mut mesh = mesh_of_one();
     register(&mesh, "p1");
     let node = mesh.node(1).unwrap().clone();
     let again = mesh.programs().node(["--config", node.config.to_str().unwrap()]);
@@ -219,8 +216,7 @@ fn a_directory_in_use_and_a_foreign_one_are_refused() {
     // The node that holds the lock is unaffected.
     mesh.mesh(["peers", "get", "p1"]).ok().unwrap();
 
-    mesh.signal(1, Signal::TERM).unwrap();
-    mesh.wait_for_exit(1, SOON).unwrap();
+    stop_node(&mut mesh, 1);
     let before = fs::read(node.data.join("IDENTITY")).unwrap();
     for (variable, what) in [
         ("MESHKIT_MESH__ID", "mesh"),
@@ -304,8 +300,7 @@ fn write(mesh: &Mesh, id: &str) {
 }
 
 fn stop(mesh: &mut Mesh) {
-    mesh.signal(VICTIM, Signal::TERM).unwrap();
-    mesh.wait_for_exit(VICTIM, SOON).unwrap();
+    stop_node(mesh, VICTIM);
 }
 
 fn restore(kept: &Path, data: &Path) {

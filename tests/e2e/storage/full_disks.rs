@@ -19,22 +19,23 @@ use harness::{
         records::{register, registration, unique},
     },
     disks::{HARD, MIB, SOFT, fill, free_bytes, low_disk_limits, on_a_small_disk},
-    operator::alarms::{alarms, until_alarms, until_unhealthy},
+    operator::{
+        alarms::{alarms, until_alarms, until_unhealthy},
+        restarts::stop_node,
+    },
     wait_until,
 };
 use proto::v1::{PatchPeerRequest, TransferLeadershipRequest};
-use rustix::process::Signal;
 
 use super::{data::write_some_mib, host::play};
 use crate::services::serving::Serving;
 
-const RUNBOOK: &str = "disk-full.md";
+const RUNBOOK: &str = "runbooks/disk-full.md";
 
 /// Puts a node's data on a small disk of its own.
 fn move_to_small_disk(mesh: &mut Mesh, node: u64, bytes: u64) {
     let data = mesh.node(node).unwrap().data.clone();
-    mesh.signal(node, Signal::TERM).unwrap();
-    mesh.wait_for_exit(node, SOON).unwrap();
+    stop_node(mesh, node);
     let kept = mesh.scratch().join("kept");
     fs::rename(&data, &kept).unwrap();
     fs::create_dir(&data).unwrap();

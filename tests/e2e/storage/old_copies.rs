@@ -9,16 +9,11 @@ use harness::{
         nodes::{agreed, follower, leader, status_of},
         records::{register, unique},
     },
+    operator::restarts::stop_node,
     wait_until,
 };
-use rustix::process::Signal;
 
 use super::data::copy;
-
-fn end(mesh: &mut Mesh, node: u64) {
-    mesh.signal(node, Signal::TERM).unwrap();
-    mesh.wait_for_exit(node, SOON).unwrap();
-}
 
 fn start(mesh: &mut Mesh, node: u64) {
     mesh.restart(node).unwrap();
@@ -26,7 +21,7 @@ fn start(mesh: &mut Mesh, node: u64) {
 }
 
 fn wipe(mesh: &mut Mesh, node: u64) {
-    end(mesh, node);
+    stop_node(mesh, node);
     fs::remove_dir_all(&mesh.node(node).unwrap().data).unwrap();
 }
 
@@ -77,7 +72,7 @@ fn an_old_copy_of_a_data_directory_is_refused() {
     agreed(&mesh);
 
     // Copies a gracefully stopped node, as a backup tool would.
-    end(&mut mesh, node);
+    stop_node(&mut mesh, node);
     let kept = mesh.scratch().join("kept");
     copy(&data, &kept);
     start(&mut mesh, node);
@@ -122,12 +117,12 @@ fn nodes_that_missed_a_rebuild_follow_the_rebuilt_leader() {
         mesh.add_read_only_node(node).unwrap();
     }
     agreed(&mesh);
-    absent.into_iter().for_each(|node| end(&mut mesh, node));
+    absent.into_iter().for_each(|node| stop_node(&mut mesh, node));
 
     wipe(&mut mesh, rebuilt);
     start(&mut mesh, rebuilt);
     // Only the first process on a directory reports it as new.
-    end(&mut mesh, rebuilt);
+    stop_node(&mut mesh, rebuilt);
     start(&mut mesh, rebuilt);
     let transfer = ["leader", "transfer", "--to", &rebuilt.to_string(), "--reason", "a test"];
     wait_until(SOON, "a transfer", || mesh.mesh(transfer).success()).unwrap();
@@ -144,7 +139,7 @@ fn last_copy_refuses_a_cluster_that_was_formed_anew() {
     let mut mesh = Mesh::start(Options::default()).unwrap();
     register(&mesh, &unique("kept"));
     let (revision, digest) = agreed(&mesh);
-    end(&mut mesh, 3);
+    stop_node(&mut mesh, 3);
     [1, 2].into_iter().for_each(|node| wipe(&mut mesh, node));
     init(&mesh, 1);
     // Node 2 must not lead. It reports its directory as new, so node 3 accepts it.

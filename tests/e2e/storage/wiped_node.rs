@@ -19,11 +19,11 @@ use harness::{
         purging::write_until_purged,
         records::{register, unique},
     },
-    presets::short_logs,
+    operator::restarts::stop_node,
+    presets::{mesh_of_one, short_logs},
     wait_for, wait_until,
 };
 use proto::v1::ListPeersRequest;
-use rustix::process::Signal;
 
 use super::data::write_some_mib;
 
@@ -235,17 +235,12 @@ fn votes_again(mesh: &mut Mesh, rebuilt: u64) {
 
 #[test]
 fn data_directory_is_readable_only_by_its_owner() {
-    let mut mesh = Mesh::start(Options {
-        nodes: 1,
-        ..Options::default()
-    })
-    .unwrap();
+    let mut mesh = mesh_of_one();
     register(&mesh, "kept");
     let data = mesh.node(1).unwrap().data.clone();
     private(&data);
     // The node also tightens the permissions of an existing directory, and of new files.
-    mesh.signal(1, Signal::TERM).unwrap();
-    mesh.wait_for_exit(1, SOON).unwrap();
+    stop_node(&mut mesh, 1);
     fs::set_permissions(&data, fs::Permissions::from_mode(0o755)).unwrap();
     mesh.restart(1).unwrap();
     mesh.wait_ready(1, SOON).unwrap();

@@ -17,7 +17,7 @@ use harness::{
         audit::audit,
         clients::{caller, tls},
         credentials::{dev_file, foreign_ca, issued, token_with_claims},
-        nodes::leader,
+        nodes::{admin_over, leader},
         records::{registration, unique},
         wire::{Caller, Tls, Wire},
     },
@@ -41,10 +41,6 @@ on_one_mesh! {
     forwarding_header_is_accepted_only_from_nodes,
     forwarding_header_may_have_unknown_fields,
     misbehaving_connections_do_not_disturb_other_clients,
-}
-
-fn at(mesh: &Mesh, wire: Wire) -> Caller {
-    caller(mesh, leader(mesh), wire, "admin")
 }
 
 /// Registers a peer as `admin2`.
@@ -126,7 +122,9 @@ fn malformed_fields_are_named(mesh: &Mesh) {
     ];
     for (rpc, request, field) in cases {
         for wire in Wire::ALL {
-            let refused = at(mesh, wire).call(rpc, request.clone()).refused("invalid_argument");
+            let refused = admin_over(mesh, wire)
+                .call(rpc, request.clone())
+                .refused("invalid_argument");
             assert_eq!(refused.str("field"), field, "{rpc} {request}: {refused:?}");
         }
     }
@@ -148,18 +146,18 @@ fn malformed_ids_are_refused(mesh: &Mesh) {
         "a:b",
     ] {
         for wire in Wire::ALL {
-            let refused = at(mesh, wire)
+            let refused = admin_over(mesh, wire)
                 .call("RegisterPeer", registration(id))
                 .refused("invalid_argument");
             assert_eq!(refused.str("field"), "id", "{id:?}: {refused:?}");
-            let reply = at(mesh, wire).call("CordonPeer", json!({ "id": id }));
+            let reply = admin_over(mesh, wire).call("CordonPeer", json!({ "id": id }));
             assert!(
                 matches!(reply.code(), "invalid_argument" | "not_found"),
                 "{id:?}: {reply:?}"
             );
         }
     }
-    at(mesh, Wire::Grpc)
+    admin_over(mesh, Wire::Grpc)
         .call("RegisterPeer", registration(""))
         .refused("invalid_argument");
     for path in [
@@ -170,7 +168,7 @@ fn malformed_ids_are_refused(mesh: &Mesh) {
         "/meshkit/peers/%ff",
         "/peers/a",
     ] {
-        let reply = at(mesh, Wire::H2).send("POST", path, &json!({}));
+        let reply = admin_over(mesh, Wire::H2).send("POST", path, &json!({}));
         assert!(
             matches!(reply.code(), "not_found" | "method_not_allowed"),
             "{path}: {reply:?}"
@@ -183,7 +181,7 @@ fn unknown_fields_and_broken_json_are_refused(mesh: &Mesh) {
     let id = made(mesh);
     let path = format!("/meshkit/peers/{id}");
     for wire in [Wire::H1, Wire::H2] {
-        let at = at(mesh, wire);
+        let at = admin_over(mesh, wire);
         let refused = at
             .send("PATCH", &path, &json!({ "labels": { "a": "1" }, "colour": "red" }))
             .refused("invalid_argument");
@@ -227,7 +225,8 @@ fn unknown_fields_and_broken_json_are_refused(mesh: &Mesh) {
         at.send("PATCH", &path, &json!({ "id": "another", "labels": { "a": "1" } }))
             .refused("invalid_argument");
     }
-    let broken = at(mesh, Wire::Grpc).grpc_raw("/meshkit.v1.PeerService/PatchPeer", Bytes::from_static(&[0xff; 9]));
+    let broken =
+        admin_over(mesh, Wire::Grpc).grpc_raw("/meshkit.v1.PeerService/PatchPeer", Bytes::from_static(&[0xff; 9]));
     assert_ne!(broken.header("grpc-status"), "0");
     nothing_changed(mesh);
 }
@@ -243,12 +242,12 @@ fn other_content_types_are_refused(mesh: &Mesh) {
             "application/json; charset=latin1",
             "nonsense",
         ] {
-            at(mesh, wire)
+            admin_over(mesh, wire)
                 .raw("POST", &path, kind, "{}")
                 .refused("unsupported_media_type");
         }
         // A body needs a content type.
-        at(mesh, wire)
+        admin_over(mesh, wire)
             .raw("POST", &path, "", "{\"reason\": \"x\"}")
             .refused("unsupported_media_type");
     }
@@ -262,7 +261,7 @@ fn bodies_over_the_limit_are_refused(mesh: &Mesh) {
     for size in [1 << 20, 8 << 20] {
         let body = format!("{{\"reason\": \"{}\"}}", "x".repeat(size));
         for wire in [Wire::H1, Wire::H2] {
-            match at(mesh, wire).try_raw("PATCH", &path, "application/json", body.clone()) {
+            match admin_over(mesh, wire).try_raw("PATCH", &path, "application/json", body.clone()) {
                 Ok(reply) => {
                     let refused = reply.refused("too_large");
                     assert!(refused.str("limit").contains("1048576"), "{refused:?}");
@@ -272,12 +271,12 @@ fn bodies_over_the_limit_are_refused(mesh: &Mesh) {
             }
         }
         let request = json!({ "id": id, "reason": "x".repeat(size) });
-        match at(mesh, Wire::Grpc).try_call("PatchPeer", request) {
+        match admin_over(mesh, Wire::Grpc).try_call("PatchPeer", request) {
             Ok(reply) => drop(reply.refused("too_large")),
             Err(error) => assert!(size > 4 << 20, "{error}"),
         }
     }
-    let mut huge = at(mesh, Wire::H1);
+    let mut huge = admin_over(mesh, Wire::H1);
     huge.headers.insert("mesh-reason", "x".repeat(100_000).parse().unwrap());
     match huge.try_raw("GET", &path, "", "") {
         Ok(reply) => assert!((400..500).contains(&reply.status), "{reply:?}"),
@@ -291,7 +290,7 @@ fn idempotency_keys_expire(mesh: &Mesh) {
     let id = made(mesh);
     let ago = |seconds: u64| ulid::Ulid::from_datetime(SystemTime::now() - Duration::from_secs(seconds)).to_string();
     for wire in Wire::ALL {
-        let refused = at(mesh, wire)
+        let refused = admin_over(mesh, wire)
             .with("idempotency-key", &ago(120))
             .call("CordonPeer", json!({ "id": id }));
         let refused = refused.refused("idempotency_key_expired");
@@ -593,7 +592,7 @@ fn misbehaving_connections_do_not_disturb_other_clients(mesh: &Mesh) {
             std::panic::resume_unwind(panic);
         }
     });
-    let last = at(mesh, Wire::H2).call("GetPeer", json!({ "id": id })).ok();
+    let last = admin_over(mesh, Wire::H2).call("GetPeer", json!({ "id": id })).ok();
     assert_eq!(
         (&last.json["labels"]["n"], &last.json["version"]),
         (&json!("59"), &json!(61))

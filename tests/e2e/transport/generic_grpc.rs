@@ -16,6 +16,7 @@ use harness::{
         records::{register, unique},
         wire::{Caller, RawResponse, Wire, runtime, start_h2},
     },
+    presets::mesh_of_one,
     wait_until,
 };
 use http::{Request, StatusCode};
@@ -314,11 +315,7 @@ fn connections_are_bounded(mesh: &Mesh) {
 
 #[test]
 fn node_at_its_connection_limit_passes_its_probes_and_refuses_calls() {
-    let mut mesh = Mesh::start(Options {
-        nodes: 1,
-        ..Options::default()
-    })
-    .unwrap();
+    let mut mesh = mesh_of_one();
     mesh.kill(1).unwrap();
     let limit = [("MESHKIT_LIMITS__CONNECTIONS_MAX", std::ffi::OsStr::new("4"))];
     mesh.restart_with(1, &limit).unwrap();

@@ -23,12 +23,12 @@ use harness::{
         wire::{Caller, Wire, runtime},
     },
     on_one_mesh,
+    operator::restarts::stop_node,
     presets::stable_leader,
     wait_until,
 };
 use http::Request;
 use http_body_util::{BodyExt as _, Empty};
-use rustix::process::Signal;
 use serde_json::json;
 use tokio::task::JoinHandle;
 
@@ -596,8 +596,7 @@ fn requests_in_flight_complete_when_a_node_stops() {
         at.call("GetPeer", json!({ "id": id })).json["version"].as_u64() > Some(4)
     })
     .unwrap();
-    mesh.signal(node, Signal::TERM).unwrap();
-    mesh.wait_for_exit(node, SOON).unwrap();
+    stop_node(&mut mesh, node);
     let outcomes = runtime().block_on(soon(busy)).unwrap();
     assert!(outcomes.len() > 3, "hardly anything was under way: {outcomes:?}");
     // The last request was not processed, and may be sent elsewhere. No request broke off halfway.

@@ -4,11 +4,12 @@ use std::net::SocketAddr;
 
 use bytes::Bytes;
 use harness::{
-    Mesh, Options, SOON,
+    SOON,
     api::{
         clients::{address, tls},
         wire::runtime,
     },
+    presets::mesh_of_one,
 };
 use http::Request;
 use http_body_util::{BodyExt as _, Empty};
@@ -36,11 +37,7 @@ async fn through_nat<T>(inside: &UdpSocket, host: &str, node: SocketAddr, work: 
 
 #[test]
 fn http3_connection_follows_a_new_port_and_a_new_address() {
-    let options = Options {
-        nodes: 1,
-        ..Options::default()
-    };
-    let mesh = Mesh::start(options).unwrap();
+    let mesh = mesh_of_one();
     let (node, tls) = (address(&mesh, 1), tls(&mesh));
     runtime().block_on(async {
         let inside = UdpSocket::bind("127.0.0.1:0").await.unwrap();

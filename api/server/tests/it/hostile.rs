@@ -267,14 +267,7 @@ async fn requests_over_the_concurrency_limit_are_rejected() {
         requests_in_flight_max: 0,
         ..Limits::default()
     };
-    let world = World::new(
-        1,
-        Config {
-            limits,
-            ..Config::default()
-        },
-    )
-    .await;
+    let world = World::with_limits(limits).await;
     let one = world.connect(1, None).await;
     let two = world.connect(1, None).await;
     // The server admits connections in the order of their arrival.

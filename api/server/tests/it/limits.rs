@@ -179,11 +179,7 @@ async fn one_principal_is_limited_to_its_share_of_permits() {
         principal_share_percent: 25,
         ..Limits::default()
     };
-    let config = Config {
-        limits,
-        ..Config::default()
-    };
-    let world = World::new(1, config).await;
+    let world = World::with_limits(limits).await;
     world.register("p1").await;
     let drain = world
         .call(OPERATE, "POST", "/meshkit/peers/p1:drain", None)

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use meshkit_api_server::{Config, Limits};
+use meshkit_api_server::Limits;
 use serde_json::{Value, json};
 
 use crate::world::{OPERATE, READ, World};
@@ -93,14 +93,7 @@ async fn long_polls_are_bounded() {
         long_polls_max: 1,
         ..Limits::default()
     };
-    let world = World::new(
-        1,
-        Config {
-            limits,
-            ..Config::default()
-        },
-    )
-    .await;
+    let world = World::with_limits(limits).await;
     let (name, operation) = draining(&world, "p1").await;
     let path = format!(
         "/meshkit/operations/{name}?waitVersion={}&timeout=1s",

@@ -1,7 +1,7 @@
 //! Lists show one revision on all pages, on any node, while the mesh changes.
 
 use meshkit_api_server::{
-    Config, Limits,
+    Limits,
     cursor::{Cursor, Filter},
 };
 use serde_json::{Value, json};
@@ -77,14 +77,7 @@ async fn pages_are_rebuilt_from_history_if_no_state_is_pinned() {
         pinned_lists_max: 0,
         ..Limits::default()
     };
-    let world = World::new(
-        1,
-        Config {
-            limits,
-            ..Config::default()
-        },
-    )
-    .await;
+    let world = World::with_limits(limits).await;
     pages(&world, |_| 1).await;
 }
 

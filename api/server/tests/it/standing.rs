@@ -57,7 +57,8 @@ async fn requests_in_flight_finish_before_an_untrusted_connection_is_closed() {
     tokio::time::timeout(Duration::from_secs(10), ended)
         .await
         .expect("the connection stays open")
-        .unwrap();
+        .unwrap()
+        .ok();
     let metrics = world.call(ADMIN, "GET", "/metrics", None).await;
     let text = String::from_utf8(metrics.body.to_vec()).unwrap();
     assert!(

@@ -1,6 +1,6 @@
 //! Time ranges in the audit trail, rate limiting, and the list of actions.
 
-use meshkit_api_server::{Config, Limits};
+use meshkit_api_server::Limits;
 use serde_json::{Value, json};
 
 use crate::world::{OBSERVE, OPERATE, READ, World};
@@ -84,15 +84,12 @@ async fn a_range_of_time_is_a_range_of_revisions() {
 
 #[tokio::test]
 async fn rate_limited_request_gets_retry_after_and_is_audited() {
-    let config = Config {
-        limits: Limits {
-            requests_per_second_max: 1,
-            requests_burst_max: 3,
-            ..Limits::default()
-        },
-        ..Config::default()
+    let limits = Limits {
+        requests_per_second_max: 1,
+        requests_burst_max: 3,
+        ..Limits::default()
     };
-    let world = World::new(1, config).await;
+    let world = World::with_limits(limits).await;
     for _ in 0..3 {
         world.call(READ, "GET", "/meshkit/peers", None).await.expect(200);
     }

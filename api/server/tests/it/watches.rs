@@ -124,6 +124,17 @@ fn parse(text: &str) -> Event {
     event
 }
 
+/// Registers `p`. Each unit holds the record twice, so the transport's buffers fill quickly.
+async fn register_large_peer(world: &World) {
+    let fat = "x".repeat(250);
+    let metadata: std::collections::BTreeMap<String, &str> = (0..60).map(|at| (format!("k{at}"), &*fat)).collect();
+    let body = json!({ "id": "p", "endpoints": ["h:1"], "metadata": metadata });
+    world
+        .call(OPERATE, "POST", "/meshkit/peers", Some(body))
+        .await
+        .expect(200);
+}
+
 async fn label(world: &World, id: &str, zone: &str) -> u64 {
     let body = json!({ "labels": { "zone": zone } });
     let answer = world
@@ -576,14 +587,7 @@ async fn slow_watcher_gets_watch_too_slow_and_can_resume() {
         ..Config::default()
     };
     let world = World::new(1, config).await;
-    // Each unit holds the record twice, so the transport's buffers fill quickly.
-    let fat = "x".repeat(250);
-    let metadata: std::collections::BTreeMap<String, &str> = (0..60).map(|at| (format!("k{at}"), &*fat)).collect();
-    let body = json!({ "id": "p", "endpoints": ["h:1"], "metadata": metadata });
-    world
-        .call(OPERATE, "POST", "/meshkit/peers", Some(body))
-        .await
-        .expect(200);
+    register_large_peer(&world).await;
     let mut slow = Events::of(&world, 1, "/meshkit/peers:watch").await;
     let mut quick = Events::of(&world, 1, "/meshkit/peers:watch").await;
     assert_eq!(slow.next().await.unwrap().name, "begun");
@@ -624,16 +628,13 @@ async fn slow_watcher_gets_watch_too_slow_and_can_resume() {
 
 #[tokio::test]
 async fn watches_are_limited_and_hold_no_request_permits() {
-    let config = Config {
-        limits: Limits {
-            watches_max: 4,
-            requests_in_flight_max: 2,
-            principal_share_percent: 50,
-            ..Limits::default()
-        },
-        ..Config::default()
+    let limits = Limits {
+        watches_max: 4,
+        requests_in_flight_max: 2,
+        principal_share_percent: 50,
+        ..Limits::default()
     };
-    let world = World::new(1, config).await;
+    let world = World::with_limits(limits).await;
     let mut open = Vec::new();
     for _ in 0..2 {
         open.push(Events::of(&world, 1, "/meshkit/peers:watch").await);
@@ -747,22 +748,13 @@ async fn with_token(world: &World, node: u64, token: &str) -> Events {
 
 #[tokio::test]
 async fn compacted_revisions_fail_the_watch_and_are_never_skipped() {
-    let config = Config {
-        limits: Limits {
-            // The feed keeps no backlog, so a slow watcher must read from history.
-            watch_backlog_bytes_max: 1,
-            ..Limits::default()
-        },
-        ..Config::default()
+    let limits = Limits {
+        // The feed keeps no backlog, so a slow watcher must read from history.
+        watch_backlog_bytes_max: 1,
+        ..Limits::default()
     };
-    let world = World::new(1, config).await;
-    let fat = "x".repeat(250);
-    let metadata: std::collections::BTreeMap<String, &str> = (0..60).map(|at| (format!("k{at}"), &*fat)).collect();
-    let body = json!({ "id": "p", "endpoints": ["h:1"], "metadata": metadata });
-    world
-        .call(OPERATE, "POST", "/meshkit/peers", Some(body))
-        .await
-        .expect(200);
+    let world = World::with_limits(limits).await;
+    register_large_peer(&world).await;
     let mut slow = Events::of(&world, 1, "/meshkit/peers:watch").await;
     let begun = slow.next().await.unwrap();
     let old = begun.id.unwrap();

@@ -12,7 +12,7 @@ use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full};
 use hyper_util::rt::TokioIo;
 use meshkit_api_server::{
-    AuthConfig, Authenticator, Binding, Config, JwtConfig, Parts, Server,
+    AuthConfig, Authenticator, Binding, Config, JwtConfig, Limits, Parts, Server,
     ports::{Alarm, AuthFailure, HeartbeatLease, NodeFacts, Pause, Presence, Refusals},
 };
 use parking_lot::Mutex;
@@ -219,6 +219,15 @@ impl World {
             Network::with_wires(),
         )
         .await
+    }
+
+    /// Starts one node with these limits.
+    pub async fn with_limits(limits: Limits) -> Self {
+        let config = Config {
+            limits,
+            ..Config::default()
+        };
+        Self::new(1, config).await
     }
 
     /// Starts three nodes.

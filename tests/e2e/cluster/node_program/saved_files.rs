@@ -2,7 +2,7 @@
 
 use std::{fs, os::unix::fs::PermissionsExt};
 
-use harness::{Mesh, Options};
+use harness::presets::mesh_of_one;
 
 use super::lone::{Lone, assert_mentions};
 
@@ -57,11 +57,7 @@ fn configuration_certificates_and_keys_are_read_in_every_encoding() {
 #[test]
 fn join_token_is_read_in_every_encoding() {
     let lone = Lone::new();
-    let mesh = Mesh::start(Options {
-        nodes: 1,
-        ..Options::default()
-    })
-    .unwrap();
+    let mesh = mesh_of_one();
     let token = mesh
         .mesh(["members", "invite", "2", "--out", "-", "--yes"])
         .ok()

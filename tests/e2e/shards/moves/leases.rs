@@ -12,7 +12,7 @@ use api_client::{
     shards::{Heard, Known, Token},
 };
 use harness::{
-    Mesh, Options, SOON,
+    Mesh, SOON,
     api::{
         clients::{client, wait},
         credentials::as_peer,
@@ -20,30 +20,23 @@ use harness::{
         records::register,
         wire::runtime,
     },
+    operator::{restarts::stop_node, shell::run},
+    presets::mesh_of_one,
     wait_for, wait_until,
 };
 use proto::v1::{
     AcknowledgeMoveRequest, HeartbeatRequest, HeartbeatResponse, JoinPeerRequest, WatchShardsRequest,
     shard::r#move::Step,
 };
-use rustix::process::Signal;
 use serde_json::json;
 use tokio::sync::{mpsc, watch};
 use tokio_util::task::AbortOnDropHandle;
 
 type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-fn run(mesh: &Mesh, line: &str) -> String {
-    mesh.mesh(line.split(' ')).ok().unwrap().stdout
-}
-
 /// Starts one node. Peer `a` owns both shards of `orders`.
 fn start() -> Mesh {
-    let options = Options {
-        nodes: 1,
-        ..Options::default()
-    };
-    let mesh = Mesh::start(options).unwrap();
+    let mesh = mesh_of_one();
     run(&mesh, "config set rebalance.newcomers=off --yes");
     register(&mesh, "a");
     run(&mesh, "namespaces create orders --shards 2 --yes --wait");
@@ -178,8 +171,7 @@ fn restarted_leader_renews_no_lease_for_a_view_that_lacks_an_earlier_loss() {
     let (sdk, before) = (as_peer(&mesh, "a"), agreed(&mesh).0);
     wait_for_lease(&sdk, before);
     run(&mesh, "shards disable orders/0 --yes");
-    mesh.signal(1, Signal::TERM).unwrap();
-    mesh.wait_for_exit(1, SOON).unwrap();
+    stop_node(&mut mesh, 1);
     mesh.restart(1).unwrap();
 
     let current = agreed(&mesh).0;

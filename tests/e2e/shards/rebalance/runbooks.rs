@@ -3,11 +3,12 @@
 use std::fs;
 
 use harness::{
-    Mesh, Options,
+    Mesh,
     operator::{
         runbooks::{commands_of, commands_under},
         shell::shell,
     },
+    presets::mesh_of_one,
     root,
 };
 
@@ -15,24 +16,20 @@ use super::service::{Service, owners, run};
 
 #[test]
 fn runbook_relieves_a_hot_peer_and_undoes_it() {
-    let options = Options {
-        nodes: 1,
-        ..Options::default()
-    };
-    let mesh = Mesh::start(options).unwrap();
+    let mesh = mesh_of_one();
     // A proposal of the controller would be the newest plan, which `PLAN` stands for.
     run(&mesh, "admin", "config set rebalance.mode=off");
     let service = Service::start(&mesh);
     service.heat(&mesh, "edge-1");
     std::os::unix::fs::symlink(root().join("deploy"), mesh.scratch().join("deploy")).unwrap();
-    let section = |heading| type_all(&mesh, commands_under("rebalance-shards.md", heading));
+    let section = |heading| type_all(&mesh, commands_under("operating/shards.md#rebalance-shards", heading));
 
     let start = owners(&mesh);
     service.allow_moves(0);
     for heading in ["Look", "Plan and start", "Pause"] {
         section(heading);
     }
-    type_all(&mesh, commands_of("rebalancer-alerts.md"));
+    type_all(&mesh, commands_of("runbooks/rebalancer-alerts.md"));
     service.allow_all_moves();
     section("Follow and undo");
     let end = owners(&mesh);

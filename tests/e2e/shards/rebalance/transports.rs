@@ -1,8 +1,9 @@
 //! Every verb of a plan over REST and gRPC, on each HTTP version, with each scope.
 
 use harness::{
-    Mesh, Options, SOON,
+    Mesh, SOON,
     api::{clients::caller, wire::Wire},
+    presets::mesh_of_one,
     wait_until,
 };
 use serde_json::{Value, json};
@@ -11,11 +12,7 @@ use super::service::{Service, after, owners, run};
 
 #[test]
 fn plan_verbs_work_on_every_transport_and_need_their_scope() {
-    let options = Options {
-        nodes: 1,
-        ..Options::default()
-    };
-    let mesh = Mesh::start(options).unwrap();
+    let mesh = mesh_of_one();
     run(&mesh, "admin", "config set rebalance.mode=off rebalance.newcomers=off");
     let service = Service::start(&mesh);
     run(&mesh, "admin", "namespaces policy orders --shard-rest 0s");

@@ -37,7 +37,12 @@ pub fn follower(mesh: &Mesh) -> u64 {
 
 /// Returns a caller of the leader as admin, over HTTP/2.
 pub fn admin(mesh: &Mesh) -> Caller {
-    caller(mesh, leader(mesh), Wire::H2, "admin")
+    admin_over(mesh, Wire::H2)
+}
+
+/// Like [`admin`], over any wire.
+pub fn admin_over(mesh: &Mesh, wire: Wire) -> Caller {
+    caller(mesh, leader(mesh), wire, "admin")
 }
 
 /// Waits until all nodes have the same revision and digest, and returns both.

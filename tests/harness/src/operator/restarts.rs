@@ -61,3 +61,10 @@ pub fn start_again(mesh: &mut Mesh, node: u64) {
     mesh.restart(node).unwrap();
     mesh.wait_ready(node, SOON).unwrap();
 }
+
+/// Stops a node with SIGTERM, and waits for its exit.
+#[track_caller]
+pub fn stop_node(mesh: &mut Mesh, node: u64) {
+    mesh.signal(node, Signal::TERM).unwrap();
+    mesh.wait_for_exit(node, SOON).unwrap();
+}

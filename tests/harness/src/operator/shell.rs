@@ -78,3 +78,9 @@ pub fn shell(mesh: &Mesh, command: &str) -> Output {
     }
     output
 }
+
+/// Runs `mesh` with the words of a line, which must succeed. Returns its standard output.
+#[track_caller]
+pub fn run(mesh: &Mesh, line: &str) -> String {
+    mesh.mesh(line.split(' ')).ok().unwrap().stdout
+}

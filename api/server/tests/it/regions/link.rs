@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use http::Request;
 use http_body_util::Full;
-use meshkit_api_server::{Config, Limits};
+use meshkit_api_server::Limits;
 use proto::link::{self, Envelope};
 
 use super::enroll;
@@ -54,14 +54,7 @@ async fn link_is_exempt_from_client_limits() {
         requests_burst_max: 1,
         ..Limits::default()
     };
-    let world = World::new(
-        1,
-        Config {
-            limits,
-            ..Config::default()
-        },
-    )
-    .await;
+    let world = World::with_limits(limits).await;
     enroll(&world).await;
     let _clients = (world.connect(1, None).await, world.connect(1, None).await);
     for _ in 0..3 {
