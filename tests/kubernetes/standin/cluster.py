@@ -76,7 +76,8 @@ class Cluster:
 
     def describe(self) -> str:
         """Returns the state and the last log lines of each container, to explain a failure."""
-        lines = []
+        waiting = [pod for pod in self.pods.all() if "nodeName" not in pod["spec"]]
+        lines = [f"--- {pod['metadata']['name']} is not scheduled: {pod.get('status')}" for pod in waiting]
         for pod in self.history():
             for container in pod.inits + pod.mains:
                 lines.append(f"--- {container.log}: {container.starts} starts, {container.state}")

@@ -17,7 +17,9 @@ API_SERVER = f"""kube-apiserver --etcd-servers=http://127.0.0.1:2379 --bind-addr
 # The stand-in's machines send no heartbeats, so the node lifecycle controller would evict their pods.
 CONTROLLERS = """kube-controller-manager --kubeconfig=kubeconfig --secure-port=0 --leader-elect=false
     --root-ca-file=certs/apiserver.crt --controllers=*,-node-lifecycle-controller --kube-api-qps=200"""
-SCHEDULER = "kube-scheduler --kubeconfig=kubeconfig --secure-port=0 --leader-elect=false"
+# The scheduler can miss that a claim was bound (kubernetes/kubernetes#93552). By default it looks again after 5 minutes.
+SCHEDULER = """kube-scheduler --kubeconfig=kubeconfig --secure-port=0 --leader-elect=false
+    --pod-max-in-unschedulable-pods-duration=5s"""
 
 
 def start(folder: Path, cleanup: ExitStack) -> Api:
