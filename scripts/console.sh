@@ -4,7 +4,7 @@
 #   - scripts/console.sh build [DIR]    formats the sources, and bundles them into DIR (console/dist, which nodes embed)
 #   - scripts/console.sh check          checks format, lints and types, and fails if console/dist is out of date
 #   - scripts/console.sh test [ARG...]  runs the browser tests; the arguments go to Playwright
-#   - scripts/console.sh bench          measures the figures of docs/console.md
+#   - scripts/console.sh bench          measures the figures of docs/operating/monitoring.md
 #   - scripts/console.sh picture        retakes the README's picture, docs/console.png
 #
 # test, bench and picture need /usr/bin/chromium, and the built programs in MESHKIT_BIN (target/debug).

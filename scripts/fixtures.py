@@ -297,7 +297,7 @@ def contract(out, home, sources):
     packed(out, "help.txt", (sources / "cli/tests/golden/help.txt").read_bytes())
     packed(out, "error_codes.txt", (sources / "api/server/tests/golden/error_codes.txt").read_bytes())
     packed(out, "openapi.json", (sources / "api/server/tests/golden/openapi.json").read_bytes())
-    packed(out, "metrics.md", "".join(line for page in ("metrics", "agent") for line in open(sources / f"docs/{page}.md")
+    packed(out, "metrics.md", "".join(line for line in open(sources / "docs/reference/metrics.md")
                                       if line.startswith("| `meshkit_")))
     for name in ("values.schema.json", "values.yaml"):
         packed(out, name, (sources / "deploy/helm/meshkit" / name).read_bytes())

@@ -3,7 +3,7 @@
 #
 #   [UNPACKED=ROOT] quick-start.sh PAGE...
 #
-# The pages are README.md, or docs/install.md and then README.md. Each line of output that they show must appear, with
+# The pages are README.md, or docs/operating/install.md and then README.md. Each line of output that they show must appear, with
 # any numbers. Their `kill -9` must give the key a new owner under a higher token, and the last command must stop everything.
 #
 # With UNPACKED, the packages are already unpacked there, and the command that installs them is skipped.

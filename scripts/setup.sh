@@ -170,7 +170,7 @@ cargo_build() { (cd "$ROOT" && on_huge_pages cargo build --locked "$@"); }
 # cases, so that none is compiled twice.
 # shellcheck disable=SC2120 # The names are optional.
 build_programs() {
-    [[ -x $TARGET_DIR/debug/meshkit-node ]] || say "this is the tree's first build: docs/build-times.md says how long it takes"
+    [[ -x $TARGET_DIR/debug/meshkit-node ]] || say "this is the tree's first build: docs/internals/building.md says how long it takes"
     cargo_build --workspace "${@/#/--bin=}"
 }
 

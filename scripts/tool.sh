@@ -8,7 +8,8 @@
 #   - glewlwyd     an OpenID Connect provider, which tests sign-on
 #   - helm         renders and installs the chart
 #   - kubernetes   etcd, kube-apiserver, kube-controller-manager, kube-scheduler and kubectl, which test the chart
-#   - nginx        and traefik, which test the recipes of docs/gateways.md
+#   - mdbook       builds the manual's site
+#   - nginx        and traefik, which test the recipes of docs/services/gateways.md
 #   - prometheus   the server, which tests the printed scrape configuration
 #   - promtool     tests the alert rules and checks the metrics' format
 #
@@ -23,6 +24,7 @@ case $name in
 actionlint) version=1.7.12 packages=("actionlint=$version") ;;
 cargo-deny) version=0.19.0 packages=("cargo-deny=$version") sources+=(from_crates_io) ;;
 helm) version=4.2.0 packages=("kubernetes-helm=$version") ;;
+mdbook) version=0.5.2 packages=("mdbook=$version" mdbook-mermaid=0.17.0) programs+=(mdbook-mermaid) ;;
 kubernetes)
     version=1.34.3 packages=("kubernetes-server=$version" "kubernetes-client=$version" etcd=3.4.16)
     programs=(etcd kube-apiserver kube-controller-manager kube-scheduler kubectl)
@@ -30,7 +32,7 @@ kubernetes)
 traefik) version=3.7.1 packages=("traefik=$version") ;;
 glewlwyd | nginx | prometheus | promtool) sources=(from_debian) remedy='use Debian or Ubuntu, with access to its packages' ;;
 *)
-    echo "tool: unknown tool '$name'; the tools are actionlint, cargo-deny, glewlwyd, helm, kubernetes, nginx, prometheus, promtool and traefik" >&2
+    echo "tool: unknown tool '$name'; the tools are actionlint, cargo-deny, glewlwyd, helm, kubernetes, mdbook, nginx, prometheus, promtool and traefik" >&2
     exit 2
     ;;
 esac

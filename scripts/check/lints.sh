@@ -47,9 +47,13 @@ step_workflows() {
     actionlint .github/workflows/*.yml
 }
 
-# Checks the links between documents. Tests check that codes, metrics and examples are documented.
+# Checks the links between documents, and builds their site. Tests check that codes, metrics and examples are documented.
 step_docs() {
-    scripts/doc-links.sh
+    needs sdk
+    scripts/python.sh -B -m doctest scripts/manual.py
+    scripts/python.sh scripts/manual.py --check
+    needs mdbook
+    scripts/python.sh scripts/manual.py
 }
 
 step_alerts() {

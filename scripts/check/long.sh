@@ -129,7 +129,7 @@ step_restores() {
     resize_under_faults $((size * 30)) "$seed" restore,kill-member
 }
 
-# Runs each recipe of docs/recipes.md as printed, and with a planted mistake.
+# Runs each recipe of docs/services/recipes.md as printed, and with a planted mistake.
 step_recipes() {
     needs haproxy recipes
     pytest_in agent/tests/recipes.py

@@ -79,7 +79,7 @@ step_agent() {
     pytest_in agent/tests
 }
 
-# Runs the recipes of docs/fencing.md against real stores.
+# Runs the recipes of docs/services/fencing.md against real stores.
 step_fencing() {
     needs postgresql redis
     pytest_in agent/tests/fencing.py

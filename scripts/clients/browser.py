@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""A page in Chromium that watches by EventSource, as in docs/api/browsers.md. It exchanges a token for a cookie, opens
+"""A page in Chromium that watches by EventSource, as in docs/reference/api/browsers.md. It exchanges a token for a cookie, opens
 `/meshkit/peers:watch`, and lets the browser reconnect by itself.
 
     browser.py https://127.0.0.1:7401 .meshkit-dev/tokens/observe.jwt [/meshkit/peers:watch?snapshot=true]

@@ -1,6 +1,6 @@
 """Hooks for schemathesis in the contract test.
 
-The OpenAPI document describes one spelling of each value. A node also accepts the others in docs/api/README.md.
+The OpenAPI document describes one spelling of each value. A node also accepts the others in docs/reference/api/README.md.
 """
 
 import re

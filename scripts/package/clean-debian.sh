@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Times docs/install.md and the README on a clean Debian 12, as a user with sudo. Then tests reinstallation, removal and purge.
+# Times docs/operating/install.md and the README on a clean Debian 12, as a user with sudo. Then tests reinstallation, removal and purge.
 #
 #   sudo scripts/package/clean-debian.sh [PACKAGES]      PACKAGES is the output of scripts/package.sh (target/packages)
 #
@@ -38,7 +38,7 @@ trap 'rm -rf --one-file-system "$system"' EXIT
 cp -a "$base/." "$system"
 cp /etc/resolv.conf "$system/etc"
 echo "127.0.0.1 localhost $(hostname)" >"$system/etc/hosts"
-install -D -m 644 -t "$system/home/user" "$packages"/*.deb "$root"/{docs/install.md,README.md} "$root/scripts/quick-start.sh"
+install -D -m 644 -t "$system/home/user" "$packages"/*.deb "$root"/{docs/operating/install.md,README.md} "$root/scripts/quick-start.sh"
 
 inside <<'END'
 useradd --shell /bin/bash user

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Packages existing programs, checks the files, and runs docs/install.md and the README from the unpacked Debian packages.
+# Packages existing programs, checks the files, and runs docs/operating/install.md and the README from the unpacked Debian packages.
 #
 #   scripts/package/test.sh PROGRAMS SCRATCH
 #
@@ -30,7 +30,7 @@ for unit in meshkit-node.service meshkit-witness.service; do
 done
 
 isolated() { "$here/isolate.sh" env -i HOME="$PWD" LANG=C.UTF-8 "$@"; }
-isolated UNPACKED="$PWD/deb" "$here/../quick-start.sh" "$here/../../docs/install.md" deb/usr/share/doc/meshkit/README.md
+isolated UNPACKED="$PWD/deb" "$here/../quick-start.sh" "$here/../../docs/operating/install.md" deb/usr/share/doc/meshkit/README.md
 
 # The container image `cache` runs this sample.
 isolated PATH="$PWD/deb/usr/bin:/usr/bin:/bin" PYTHONPATH="$PWD/deb/usr/lib/python3/dist-packages" bash -eu <<'END'

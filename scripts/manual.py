@@ -1,0 +1,136 @@
+#!/usr/bin/env python3
+"""Checks the links of all documents, and builds them into a site with mdBook: target/manual/site/index.html.
+
+The sidebar follows docs/README.md and the pages that it links to, so no other list of pages exists.
+With `--check`, builds nothing. `python3 -m doctest scripts/manual.py` tries the checks on planted mistakes.
+"""
+
+import argparse
+import os
+import posixpath
+import re
+import shutil
+import subprocess
+import sys
+from collections import Counter
+from collections.abc import Iterator
+from pathlib import Path
+
+ROOT = Path(__file__).resolve().parent.parent
+INDEX = "docs/README.md"
+# The places that released programs, alerts and units name.
+RELEASED = ROOT / "tests/released/doc-paths.txt"
+# The title of a page that only forwards from such a place.
+MOVED = "Moved"
+BOOK = """
+[book]
+title = "MeshKit"
+[build]
+build-dir = "site"
+create-missing = false
+# One of them renames README.html, which breaks the links to it.
+use-default-preprocessors = false
+[output.html]
+no-section-label = true
+smart-punctuation = false
+fold.enable = true
+playground.runnable = false
+print.enable = false
+"""
+
+# The text of each document, by its path from the root.
+Pages = dict[str, str]
+
+
+def prose(text: str) -> str:
+    return re.sub(r"(?ms)^ *```.*?^ *```", "", text)
+
+
+def headings(text: str) -> list[str]:
+    return re.findall(r"(?m)^#+ (.*)", prose(text))
+
+
+def anchors(text: str) -> set[str]:
+    slugs = Counter(re.sub(r"[^\w -]", "", heading.lower()).replace(" ", "-") for heading in headings(text))
+    return {f"{slug}-{number}" if number else slug for slug, count in slugs.items() for number in range(count)}
+
+
+def links(pages: Pages, page: str) -> Iterator[tuple[str, str]]:
+    """Yields the path from the root and the anchor of each relative link."""
+    for link in re.findall(r"\]\(([^) :]+)\)", re.sub(r"`[^`\n]*`", "", prose(pages[page]))):
+        path, _, anchor = link.partition("#")
+        yield posixpath.normpath(posixpath.join(posixpath.dirname(page), path)) if path else page, anchor
+
+
+def outline(pages: Pages) -> dict[str, int]:
+    """Returns the pages of the manual in reading order, each with its depth in the sidebar."""
+    depths = {INDEX: 0}
+    for part, _ in links(pages, INDEX):
+        if part in pages and part.startswith("docs/"):
+            depths.setdefault(part, 0)
+            for page, _ in links(pages, part):
+                if page in pages and page.startswith(part.removesuffix("README.md")):
+                    depths.setdefault(page, page.count("/") - part.count("/") + (not page.endswith("/README.md")))
+    return depths
+
+
+def complaints(pages: Pages, released: list[str]) -> Iterator[str]:
+    r"""Yields broken links, and pages that are more than two links from the index.
+
+    >>> pages = {INDEX: "[A](a/README.md#a) [B](b.md) [C](#c)", "docs/a/README.md": "# A", "docs/a/d.md": "# D"}
+    >>> print(*complaints(pages, ["docs/a/d.md#d", "docs/a/d.md#e"]), sep="\n")
+    docs/README.md: no such file: docs/b.md
+    docs/README.md: no such heading: docs/README.md#c
+    a release: no such heading: docs/a/d.md#e
+    docs/a/d.md: the README of its part does not link to it
+    """
+    known = {page: anchors(text) for page, text in pages.items()}
+    targets = [(page, link) for page in pages for link in links(pages, page)]
+    for source, (path, anchor) in targets + [("a release", place.partition("#")[::2]) for place in released]:
+        if path not in pages and not (ROOT / path).exists():
+            yield f"{source}: no such file: {path}"
+        elif anchor and path in pages and anchor not in known[path]:
+            yield f"{source}: no such heading: {path}#{anchor}"
+    for page in sorted(pages.keys() - outline(pages).keys()):
+        if page.startswith("docs/") and headings(pages[page])[:1] != [MOVED]:
+            yield f"{page}: the README of its part does not link to it"
+
+
+def build(pages: Pages) -> None:
+    """Builds from a copy with the repository's layout, so that links to samples and the chart work too."""
+    book = ROOT / "target/manual"
+    shutil.rmtree(book, ignore_errors=True)
+    for path in {*pages, *(path for page in pages for path, _ in links(pages, page))}:
+        if (ROOT / path).is_file():
+            (book / "src" / path).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(ROOT / path, book / "src" / path)
+
+    def entry(page: str, depth: int) -> str:
+        return f"{'  ' * depth}- [{headings(pages[page])[0]}]({page})"
+
+    manual = {"README.md": 0, **outline(pages)}
+    others = [entry(page, 1) for page in pages if page not in manual and not page.startswith("docs/")]
+    summary = [*map(entry, manual, manual.values()), "- [Packages, samples and deployment]()", *others]
+    (book / "src/SUMMARY.md").write_text("\n".join(summary), "utf-8")
+    (book / "book.toml").write_text(BOOK)
+    tools = subprocess.check_output([ROOT / "scripts/tool.sh", "mdbook"], text=True).strip()
+    os.environ["PATH"] = tools + os.pathsep + os.environ["PATH"]
+    subprocess.run(["mdbook-mermaid", "install", book], check=True)
+    subprocess.run(["mdbook", "build", book], check=True)
+
+
+def main() -> None:
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("--check", action="store_true")
+    is_check = parser.parse_args().check
+    listing = ["git", "ls-files", "--cached", "--others", "--exclude-standard", "*.md"]
+    paths = subprocess.check_output(listing, cwd=ROOT, text=True).splitlines()
+    pages = {path: (ROOT / path).read_text("utf-8") for path in sorted(paths) if (ROOT / path).exists()}
+    if found := list(complaints(pages, RELEASED.read_text().split())):
+        sys.exit("\n".join(found))
+    if not is_check:
+        build(pages)
+
+
+if __name__ == "__main__":
+    main()
