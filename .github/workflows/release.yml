@@ -1,4 +1,4 @@
-# For a tag such as v0.3.0, runs the checks and builds the files of docs/install.md. It attaches them to the run, and
+# For a tag such as v0.3.0, runs the checks and builds the files of docs/operating/install.md. It attaches them to the run, and
 # publishes nothing.
 name: release
 

@@ -1,4 +1,4 @@
-//! `mesh agent` and `mesh proxy`: shards, routing and hand-over for a service without an SDK. See `docs/agent.md`.
+//! `mesh agent` and `mesh proxy`: shards, routing and hand-over for a service without an SDK. See `docs/services/agent.md`.
 //!
 //! The rules of ownership are the Rust SDK's. This crate adds the service's processes (`process`), the way of a request
 //! (`routing`), the work on each key (`custody`), and the protocols (`http`). [`layer`] takes the same way inside a Rust server.

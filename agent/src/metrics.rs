@@ -1,4 +1,4 @@
-//! The agent's metrics. `docs/agent.md` lists them.
+//! The agent's metrics. `docs/reference/metrics.md` lists them.
 
 use prometheus_client::{
     metrics::{

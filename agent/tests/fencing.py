@@ -1,4 +1,4 @@
-"""Runs the recipes of docs/fencing.md against real stores, with the fences that an agent gives its processes."""
+"""Runs the recipes of docs/services/fencing.md against real stores, with the fences that an agent gives its processes."""
 
 import re
 import sqlite3
@@ -20,7 +20,7 @@ Store = Callable[..., str | None]
 
 
 def recipe(store: str) -> list[str]:
-    section = (ROOT / "docs/fencing.md").read_text().split(f"\n## {store}\n")[1].split("\n## ")[0]
+    section = (ROOT / "docs/services/fencing.md").read_text().split(f"\n## {store}\n")[1].split("\n## ")[0]
     return re.findall(r"```\w+\n(.*?)```", section, re.DOTALL)
 
 

@@ -1,4 +1,4 @@
-"""The recipes of docs/gateways.md as printed, and the Node.js sample. They need programs that the other tests do not."""
+"""The recipes of docs/services/gateways.md as printed, and the Node.js sample. They need programs that the other tests do not."""
 
 import re
 import subprocess
@@ -50,7 +50,7 @@ def test_recipe_reaches_each_owner_also_after_an_agent_has_stopped(
     service.wait_for_owners(*agents)
     proxy = service.proxy("--key", "path:2")
 
-    found = re.search(f"```{language}\n(.*?)```", (ROOT / "docs/gateways.md").read_text(), re.DOTALL)
+    found = re.search(f"```{language}\n(.*?)```", (ROOT / "docs/services/gateways.md").read_text(), re.DOTALL)
     assert found
     text = found[1].replace("127.0.0.1:8080", f"{HOST}:{proxy.port}").replace("127.0.0.1:8090", f"{HOST}:{proxy.admin}")
     text = re.sub(r" :?8000\b", f" {HOST}:8000", text)

@@ -1,4 +1,4 @@
-"""Runs a recipe of docs/recipes.md as printed, behind the HAProxy of docs/gateways.md. Only the addresses differ."""
+"""Runs a recipe of docs/services/recipes.md as printed, behind the HAProxy of docs/services/gateways.md. Only the addresses differ."""
 
 import csv
 import os
@@ -20,7 +20,7 @@ INSTANCES = "abcdefg"
 
 def code_block(page: str, text: str) -> str:
     """Returns the only code block of a page that contains the text."""
-    blocks: list[str] = re.findall(r"```\w+\n(.*?)```", (ROOT / "docs" / page).read_text(), re.DOTALL)
+    blocks: list[str] = re.findall(r"```\w+\n(.*?)```", (ROOT / "docs/services" / page).read_text(), re.DOTALL)
     (block,) = (block for block in blocks if text in block)
     return block.replace("\\\n", "")
 

@@ -1,4 +1,4 @@
-"""The servers of docs/recipes.md with their own clients, through a service's life. They need HAProxy and Node.js."""
+"""The servers of docs/services/recipes.md with their own clients, through a service's life. They need HAProxy and Node.js."""
 
 import json
 import subprocess

@@ -2,7 +2,7 @@
 """Proves the fewest moves that balance small, seeded fleets, with OR-Tools' CP-SAT solver.
 
 Prints one line per case. The output is kept as statemachine/tests/golden/planner-optima.txt,
-and a test compares the planner with it. See docs/performance-rebalancer.md.
+and a test compares the planner with it. See docs/reference/performance.md.
 """
 
 import argparse

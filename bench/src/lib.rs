@@ -5,7 +5,7 @@
 //! measurements are more reliable than absolute figures. The tables show both, and only ratios are compared between
 //! runs.
 //!
-//! The published results are in `docs/performance.md`. Correctness tests are in `jepsen-style-tests/` and `chaos/`.
+//! The published results are in `docs/reference/performance.md`. Correctness tests are in `jepsen-style-tests/` and `chaos/`.
 
 pub mod agent;
 pub mod baseline;

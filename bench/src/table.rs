@@ -1,4 +1,4 @@
-//! The results of `compare`, as tables for `docs/performance.md`.
+//! The results of `compare`, as tables for `docs/reference/performance.md`.
 
 use std::{fmt::Write as _, path::Path, time::Duration};
 

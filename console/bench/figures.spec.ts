@@ -1,4 +1,4 @@
-// Measures the figures of docs/console.md on a large mesh, and fails if one misses its target.
+// Measures the figures of docs/operating/monitoring.md on a large mesh, and fails if one misses its target.
 
 import { execFileSync } from "node:child_process";
 import { readdirSync, readFileSync } from "node:fs";

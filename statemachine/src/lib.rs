@@ -6,7 +6,7 @@
 //! It must not contain IO, clocks, randomness, floats, unordered maps or tasks. The same entries in the same order must
 //! produce the same state on every node. It depends on neither Raft nor any wire format but its own codec.
 //!
-//! Start reading at [`Command`], then [`apply()`]. docs/code-map.md lists the layers of the modules.
+//! Start reading at [`Command`], then [`apply()`]. docs/internals/code-map.md lists the layers of the modules.
 
 pub mod load;
 pub mod plan;

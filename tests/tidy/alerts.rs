@@ -46,7 +46,10 @@ fn missing_test_runbook_and_metric_are_found() {
         ),
         File::new("deploy/prometheus/tests/a.yml", "alertname=\"Full\""),
         File::new("docs/a.md", "## Full\n"),
-        File::new("docs/metrics.md", "| `meshkit_disk` | gauge | | Free space | |"),
+        File::new(
+            "docs/reference/metrics.md",
+            "| `meshkit_disk` | gauge | | Free space | |",
+        ),
     ];
     for present in 1..=files.len() {
         assert_eq!(complaints(&files[..present]).len(), files.len() - present);

@@ -30,7 +30,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("tests/tidy", &[]),
     ("agent", &["api/client"]),
     ("cli", &["agent", "api/https"]),
-    ("tests/fleet", &["node", "api/client"]),
+    ("tests/fleet", &["node", "tests/harness"]),
     ("chaos", &["tests/fleet", "raft", "statemachine", "tests/harness"]),
     // Any crate may use it, but only in tests.
     ("chaos/fuzz", &[]),

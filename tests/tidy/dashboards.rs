@@ -58,7 +58,10 @@ fn faulty_panels_are_found() {
         });
         let files = [
             File::new("deploy/grafana/dashboards/a.json", &dashboard.to_string()),
-            File::new("docs/metrics.md", "| `meshkit_disk` | gauge | | Free space | |"),
+            File::new(
+                "docs/reference/metrics.md",
+                "| `meshkit_disk` | gauge | | Free space | |",
+            ),
         ];
         complaints(&files).len()
     };

@@ -286,7 +286,7 @@ fn paragraphs(extension: &str, lines: &[&str]) -> Vec<(usize, String)> {
     found
 }
 
-/// Returns true if prose uses *member*, which means a node in the CLI and a peer in the SDKs (docs/glossary.md).
+/// Returns true if prose uses *member*, which means a node in the CLI and a peer in the SDKs (docs/reference/glossary.md).
 fn says_member(paragraph: &str) -> bool {
     let text = without_names(paragraph).to_lowercase();
     text.split(|c| !is_word_char(c))

@@ -1,4 +1,4 @@
-//! Checks the metrics and labels in a PromQL expression against `docs/metrics.md` and `docs/agent.md`.
+//! Checks the metrics and labels in a PromQL expression against `docs/reference/metrics.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,7 @@ impl Metrics {
         let pages = files.iter().filter(|file| {
             matches!(
                 &*file.path,
-                "docs/metrics.md" | "docs/agent.md" | "deploy/helm/meshkit/README.md"
+                "docs/reference/metrics.md" | "deploy/helm/meshkit/README.md"
             )
         });
         for row in pages.flat_map(|page| page.text.lines()) {
@@ -92,7 +92,7 @@ fn enclosed(text: &str, open: char, close: char) -> &str {
 #[test]
 fn unknown_metrics_and_labels_are_found() {
     let page = "| `meshkit_peers` | gauge | status | Peers | |\n| `meshkit_wait` | histogram | action | Waits | |";
-    let metrics = Metrics::documented(&[File::new("docs/metrics.md", page)]);
+    let metrics = Metrics::documented(&[File::new("docs/reference/metrics.md", page)]);
     let good = r#"sum by (le, job) (meshkit_wait_bucket{action="a{b}"}) and on (instance) up{node_cluster!=""}"#;
     assert_eq!(metrics.unknown(good, "{{action}} p99"), [""; 0]);
     for (expression, legend, expected) in [

@@ -1,4 +1,4 @@
-//! The example from `docs/api/rust.md`. Run it with the environment of `mesh`.
+//! The example from `docs/reference/api/rust.md`. Run it with the environment of `mesh`.
 
 #![allow(clippy::print_stdout, reason = "it is what an example does")]
 

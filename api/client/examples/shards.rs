@@ -1,4 +1,4 @@
-//! The example from `docs/api/shards.md`. Run it with the environment of `mesh`.
+//! The example from `docs/reference/api/shards.md`. Run it with the environment of `mesh`.
 
 #![allow(clippy::print_stdout, reason = "it is what an example does")]
 

@@ -372,7 +372,7 @@ def test_owner_notices_that_the_client_of_a_forwarded_response_has_gone(pair: Pa
 
 
 def test_example_of_the_manual_runs_and_stops_at_ctrl_c(shared: DevMesh, tmp_path: Path, stack: ExitStack) -> None:
-    program = re.findall(r"(?s)```python\n(.*?)```", (ROOT / "docs/python-servers.md").read_text())[0]
+    program = re.findall(r"(?s)```python\n(.*?)```", (ROOT / "docs/services/python.md").read_text())[0]
     assert len(list(filter(None, program.splitlines()))) <= 10
     (tmp_path / "orders.py").write_text(program)
     service = Service(shared, tmp_path, stack, 64, "orders")

@@ -89,7 +89,7 @@ impl Error {
         self
     }
 
-    /// Creates a rule violation with the measured value and the limit. `name` must have a page in `docs/errors`.
+    /// Creates a rule violation with the measured value and the limit. `name` must be in `docs/reference/errors`.
     #[must_use]
     pub fn rule(
         name: &'static str,

@@ -120,7 +120,7 @@ impl<F: Fn(&[&str], u64) -> io::Result<Verdict>> Hunt<F> {
     }
 }
 
-/// Writes the table of docs/simulation.md.
+/// Writes a table of the bugs and their catches.
 ///
 /// # Errors
 /// The output could not be written.

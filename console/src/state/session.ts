@@ -1,4 +1,4 @@
-// Signing in and out. The token is traded for a cookie, as docs/api/browsers.md describes.
+// Signing in and out. The token is traded for a cookie, as docs/reference/api/browsers.md describes.
 
 import { type ApiError, asApiError, call, credential, Reader } from "../api/client";
 import type { Schema } from "../api/types";

@@ -12,7 +12,7 @@ groups:
         annotations:
           summary: Agents refuse over 1 % of the requests, because keys have no owner.
           description: Run `mesh status` to see the shards and the cause.
-          runbook: docs/agent.md#meshkitagentrefuses
+          runbook: docs/runbooks/agent-alerts.md#meshkitagentrefuses
       - alert: MeshKitAgentRequestsFail
         expr: >-
           sum by (job) (rate(meshkit_agent_requests_total{outcome="failed"}[2m]))
@@ -23,4 +23,4 @@ groups:
         annotations:
           summary: Over 1 % of the requests break off or time out in the service.
           description: Read the logs of the agents and of the service.
-          runbook: docs/agent.md#meshkitagentrequestsfail
+          runbook: docs/runbooks/agent-alerts.md#meshkitagentrequestsfail

@@ -2,7 +2,7 @@
 //!
 //! `section!` declares a section once: its keys, their documentation, defaults and ranges. It
 //! generates the Rust struct, its default, and a reader that rejects unknown keys. `config print-default` and
-//! `docs/configuration.md` take their text from it.
+//! `docs/reference/node-keys.md` take their text from it.
 
 use std::fmt;
 

@@ -17,24 +17,25 @@ use self::scan::{Mention, Mentions};
 const FOREIGN_FLAGS: &[(&str, &[&str])] = &[
     ("CONTRIBUTING.md", &["release", "workspace"]),
     ("deploy/helm/meshkit/README.md", &["reset-then-reuse-values", "set"]),
-    ("docs/errors/not_leader.md", &["location-trusted"]),
-    ("docs/install.md", &["build-arg", "locked", "profile", "programs"]),
-    ("docs/python-servers.md", &["lifespan", "max-requests", "preload"]),
-    ("docs/runbooks/run-under-systemd.md", &["no-block"]),
+    (
+        "docs/operating/install.md",
+        &["build-arg", "locked", "profile", "programs"],
+    ),
+    ("docs/services/python.md", &["lifespan", "max-requests", "preload"]),
+    ("docs/operating/hosts.md", &["no-block"]),
 ];
 /// Documents about other programs of the workspace. Their commands are checked, but not their single flags.
 const OTHER_PROGRAMS: &[&str] = &[
-    "docs/live-faults",
-    "docs/performance",
-    "docs/simulation",
-    "docs/testing-",
+    "docs/internals/live-faults",
+    "docs/internals/simulation",
+    "docs/reference/performance",
     "samples/",
     "jepsen-style-tests/",
 ];
 
 /// Texts that only look like commands: a tutorial's example, and a template string.
 const NO_COMMANDS: &[(&str, &str)] = &[
-    ("docs/adding-a-command.md", "mesh peers retire"),
+    ("docs/internals/adding-a-command.md", "mesh peers retire"),
     ("console/src/pages/shards.tsx", "mesh epoch"),
 ];
 /// Any page may name a flag that this many commands have.

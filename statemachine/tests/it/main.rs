@@ -1,4 +1,4 @@
-//! Integration tests of the state machine, by requirement number (terminology: docs/architecture.md).
+//! Integration tests of the state machine, by requirement number (terminology: docs/internals/architecture.md).
 
 #![allow(clippy::unwrap_used, clippy::expect_used, missing_docs)]
 

@@ -1,5 +1,5 @@
 //! Pins every text that apply stores at a released feature level. Nodes of two releases hash the same units, so a
-//! text may change only with a new level (docs/adding-a-command.md).
+//! text may change only with a new level (docs/internals/adding-a-command.md).
 //!
 //! Each line of a golden file is one unit: its action, its outcome, its texts, and a prefix of its hash.
 

@@ -30,7 +30,7 @@ use harness::{
 use proto::v1::GetPeerRequest;
 use serde_json::json;
 
-const RUNBOOK: &str = "rotate-certificates-and-keys.md";
+const RUNBOOK: &str = "operating/certificates.md";
 
 fn until_all(mesh: &Mesh, what: &str, is_so: impl Fn(u64) -> bool) {
     wait_until(SOON, what, || mesh.ids().into_iter().all(&is_so)).unwrap();

@@ -250,7 +250,7 @@ fn typed(mesh: &Mesh, command: &str) -> String {
 #[test]
 fn a_node_an_hour_off_does_everything_but_lead() {
     let mut world = World::start(true);
-    let commands = commands_of("clock-off.md");
+    let commands = commands_of("runbooks/clock-off.md");
     let [status, alarms, check] = &commands[..] else {
         panic!("{commands:?}")
     };

@@ -179,16 +179,16 @@ fn the_runbooks_of_members_work() {
         mesh.new_node(node).unwrap();
     }
     let load = Load::start(&mesh);
-    play(&mut mesh, "grow-a-cluster.md");
+    play(&mut mesh, "operating/nodes.md#grow-a-cluster");
     voters(&mesh, 4);
-    play(&mut mesh, "replace-a-node.md");
+    play(&mut mesh, "runbooks/replace-a-node.md");
     mesh.wait_for_exit(2, SOON).unwrap();
     mesh.remove_node(2).unwrap();
     voters(&mesh, 4);
-    play(&mut mesh, "decommission-a-node.md");
+    play(&mut mesh, "operating/nodes.md#decommission-a-node");
     mesh.wait_for_exit(5, SOON).unwrap();
     mesh.remove_node(5).unwrap();
-    play(&mut mesh, "read-only-nodes.md");
+    play(&mut mesh, "operating/nodes.md#add-read-only-nodes");
     voters(&mesh, 3);
     load.goes_on("writes after all");
     load.end();

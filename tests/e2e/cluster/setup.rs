@@ -256,9 +256,9 @@ fn key_in_the_file_of_a_given_ca_is_not_copied() {
     );
 }
 
-/// Returns the commands under a heading of docs/own-ca.md, for one node.
+/// Returns the commands under a heading of docs/operating/own-ca.md, for one node.
 fn own_ca(heading: &str, node: usize) -> String {
-    let page = fs::read_to_string(root().join("docs/own-ca.md")).unwrap();
+    let page = fs::read_to_string(root().join("docs/operating/own-ca.md")).unwrap();
     let section = page.split("\n## ").find(|section| section.starts_with(heading));
     let commands = commands(section.unwrap());
     assert!(!commands.is_empty(), "{heading}");

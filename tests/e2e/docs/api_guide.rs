@@ -1,4 +1,4 @@
-//! Runs every example of `docs/api/` with third-party clients against the built programs, and compares the output with
+//! Runs every example of `docs/reference/api/` with third-party clients against the built programs, and compares the output with
 //! the guide.
 //!
 //! `./check` runs `scripts/clients.sh`, which installs the clients.
@@ -18,7 +18,7 @@ const LEFT_OUT: [&str; 3] = ["python3 -m venv", "env/bin/pip", "cargo "];
 
 /// Returns the language and content of each code block of a page.
 fn blocks(page: &str) -> Vec<(String, String)> {
-    let text = fs::read_to_string(root().join("docs/api").join(page)).unwrap();
+    let text = fs::read_to_string(root().join("docs/reference/api").join(page)).unwrap();
     let mut blocks: Vec<(String, String)> = Vec::new();
     let mut inside = false;
     for line in text.lines() {
@@ -185,7 +185,7 @@ fn rust_example_matches_the_guide() {
     let source = fs::read_to_string(root().join("api/client/examples/guide.rs")).unwrap();
     assert!(
         *of("rust") == source,
-        "docs/api/rust.md does not show api/client/examples/guide.rs"
+        "docs/reference/api/rust.md does not show api/client/examples/guide.rs"
     );
     let mesh = Mesh::start(Options::default()).unwrap();
     let example = mesh.programs().path("examples/guide");
@@ -238,7 +238,7 @@ fn shard_examples_match_the_guide() {
     let source = fs::read_to_string(root().join("api/client/examples/shards.rs")).unwrap();
     assert!(
         *program == source,
-        "docs/api/shards.md does not show api/client/examples/shards.rs"
+        "docs/reference/api/shards.md does not show api/client/examples/shards.rs"
     );
     let example = mesh.programs().path("examples/shards");
     assert!(

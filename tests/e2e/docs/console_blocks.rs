@@ -1,49 +1,62 @@
 //! Runs the commands in the documentation.
 //!
-//! Runs every ```` ```console ```` block of docs/runbooks/ and docs/adding-a-command.md, line by line. The
+//! Runs every ```` ```console ```` block of docs/runbooks/ and docs/operating/, line by line. The
 //! mesh has the peers that the documents name. A line that cannot be run fails the test.
 //! `./check readme` runs the README.
 
-use std::{ffi::OsStr, fs, path::PathBuf};
+use std::fs;
 
 use harness::{
     Mesh,
     api::{clients::caller, nodes::follower, records::register, wire::Wire},
-    operator::{runbooks::commands, shell::shell},
+    operator::{
+        runbooks::{commands, commands_of, sections},
+        shell::shell,
+    },
     presets::stable_leader_with,
     root,
 };
 
 /// Runbooks that change the mesh permanently or need several people. Each has its own test in the folder of its subject.
-const PLAYED_ELSEWHERE: [&str; 17] = [
-    "add-a-region.md",
-    "approve-a-change.md",
-    "back-up-and-restore.md",
-    "corrupt-node.md",
-    "decommission-a-node.md",
-    "disk-full.md",
-    "emergency-failover.md",
-    "failback.md",
-    "grow-a-cluster.md",
-    "planned-failover.md",
-    "read-only-nodes.md",
-    "rebalance-shards.md",
-    "rebalancer-alerts.md",
-    "recover-lost-quorum.md",
-    "replace-a-node.md",
-    "rotate-certificates-and-keys.md",
-    "split-histories.md",
+const PLAYED_ELSEWHERE: &[&str] = &[
+    "#add-a-region",
+    "#add-read-only-nodes",
+    "#decommission-a-node",
+    "#grow-a-cluster",
+    "#rebalance-shards",
+    "/approvals.md",
+    "/backups.md",
+    "/certificates.md",
+    "/corrupt-node.md",
+    "/disk-full.md",
+    "/emergency-failover.md",
+    "/failback.md",
+    "/install.md",
+    "/own-ca.md",
+    "/planned-failover.md",
+    "/rebalancer-alerts.md",
+    "/recover-lost-quorum.md",
+    "/replace-a-node.md",
+    "/split-histories.md",
+    "/upgrade.md",
 ];
 /// Runbooks that need an existing namespace.
-const OF_SHARDS: [&str; 4] = ["dead-peer.md", "mass-silence.md", "move-shards.md", "stuck-move.md"];
+const OF_SHARDS: [&str; 4] = ["dead-peer.md", "mass-silence.md", "#move-shards", "stuck-move.md"];
 
-fn documents() -> Vec<PathBuf> {
-    let mut found = vec![root().join("docs/adding-a-command.md")];
-    let runbooks = fs::read_dir(root().join("docs/runbooks")).unwrap();
-    found.extend(runbooks.map(|entry| entry.unwrap().path()).filter(|path| {
-        path.extension() == Some(OsStr::new("md")) && !PLAYED_ELSEWHERE.iter().any(|name| path.ends_with(name))
-    }));
-    found.sort();
+/// Returns the runbooks and the operating guide's sections that have commands, ordered by their names.
+fn documents() -> Vec<String> {
+    let pages = |folder: &'static str| {
+        let entries = fs::read_dir(root().join("docs").join(folder)).unwrap();
+        entries.map(move |entry| format!("{folder}/{}", entry.unwrap().file_name().display()))
+    };
+    let tasks = |page: String| {
+        sections(&page)
+            .into_keys()
+            .map(move |anchor| format!("{page}#{anchor}"))
+    };
+    let mut found: Vec<_> = pages("runbooks").chain(pages("operating").flat_map(tasks)).collect();
+    found.retain(|name| !PLAYED_ELSEWHERE.iter().any(|part| name.contains(part)) && !commands_of(name).is_empty());
+    found.sort_by_key(|name| name.rsplit(['/', '#']).next().map(str::to_owned));
     found
 }
 
@@ -69,9 +82,8 @@ fn every_command_in_the_documents_works() {
                 .ok()
                 .unwrap();
         }
-        for command in commands(&fs::read_to_string(&document).unwrap()) {
-            let name = document.strip_prefix(root()).unwrap().display().to_string();
-            run_command(&mesh, &name, &command);
+        for command in commands_of(&document) {
+            run_command(&mesh, &document, &command);
             run += 1;
         }
         if of_shards {
@@ -185,10 +197,10 @@ fn words(line: &str) -> Vec<String> {
     words
 }
 
-/// Every file that `docs/adding-a-command.md` names must exist.
+/// Every file that `docs/internals/adding-a-command.md` names must exist.
 #[test]
 fn the_guide_names_files_that_exist() {
-    let text = fs::read_to_string(root().join("docs/adding-a-command.md")).unwrap();
+    let text = fs::read_to_string(root().join("docs/internals/adding-a-command.md")).unwrap();
     let mut named = 0;
     for path in text
         .split('`')
@@ -205,7 +217,7 @@ fn the_guide_names_files_that_exist() {
         named += 1;
         assert!(
             root().join(path).exists(),
-            "docs/adding-a-command.md names {path}, which is not there"
+            "docs/internals/adding-a-command.md names {path}, which is not there"
         );
     }
     assert!(named >= 5, "only {named} files are named");

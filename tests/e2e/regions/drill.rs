@@ -21,7 +21,11 @@ fn planned_failback_emergency_return_and_failback_lose_no_write_unseen() {
     let writer = Writer::start(regions.client(0, "admin").unwrap());
 
     wait_for_dry_run(&regions, "clusters promote dev-2");
-    play(&regions, "planned-failover.md", &["Check", "Fail over", "Verify"]);
+    play(
+        &regions,
+        "runbooks/planned-failover.md",
+        &["Check", "Fail over", "Verify"],
+    );
     regions.wait_ready(1).unwrap();
     writer.wait_for_writes();
     fail_back(&regions);
@@ -38,7 +42,7 @@ fn planned_failback_emergency_return_and_failback_lose_no_write_unseen() {
     wait_for_dry_run(&regions, "clusters promote dev-2 --emergency");
     let shown = play(
         &regions,
-        "emergency-failover.md",
+        "runbooks/emergency-failover.md",
         &["See what would be lost", "Promote", "Verify"],
     );
     assert!(shown.contains("LOSS"), "{shown}");
@@ -50,7 +54,11 @@ fn planned_failback_emergency_return_and_failback_lose_no_write_unseen() {
     regions.wait_ready(1).unwrap();
     assert!(cut_peers(&regions, 1).contains("cut-off"));
     wait_for_tail_files(&regions);
-    play(&regions, "split-histories.md", &["List the cut writes", "Redo them"]);
+    play(
+        &regions,
+        "runbooks/split-histories.md",
+        &["List the cut writes", "Redo them"],
+    );
     let again = shell(regions.region(0), "mesh replication tail --import tail.jsonl --yes");
     assert!(again.stderr.contains("tail_already_imported"), "{again:?}");
 
@@ -70,7 +78,11 @@ fn rebuilt_region_takes_over_by_manual_fencing_if_the_witness_is_lost_too() {
     regions.restart(1).unwrap();
     regions.wait_ready(0).unwrap();
     wait_for_dry_run(&regions, "clusters promote dev-2");
-    play(&regions, "add-a-region.md", &["Verify", "Seed a region again"]);
+    play(
+        &regions,
+        "operating/regions.md#add-a-region",
+        &["Verify", "Seed a region again"],
+    );
     regions.wait_ready(0).unwrap();
 
     regions.kill(0).unwrap();
@@ -81,14 +93,18 @@ fn rebuilt_region_takes_over_by_manual_fencing_if_the_witness_is_lost_too() {
         "clusters promote dev-2 --emergency --allow-data-loss --confirm dev-2",
     );
     assert!(refused.stderr.contains("no_takeover_quorum"), "{refused:?}");
-    play(&regions, "emergency-failover.md", &["If the witness is lost too"]);
+    play(
+        &regions,
+        "runbooks/emergency-failover.md",
+        &["If the witness is lost too"],
+    );
     run(&regions, 1, "peers cordon kept --reason drill");
 }
 
 fn fail_back(regions: &Regions) {
     // Peers report that they reach a returned region only with their next heartbeats.
     wait_for_dry_run(regions, "clusters failback");
-    play(regions, "failback.md", &["Check", "Fail back", "Verify"]);
+    play(regions, "runbooks/failback.md", &["Check", "Fail back", "Verify"]);
     regions.wait_ready(0).unwrap();
 }
 

@@ -359,10 +359,7 @@ fn metrics(page: &str) -> BTreeSet<String> {
 fn metrics_contain_the_released_ones(release: Release) {
     let released = metrics(&release.text("metrics.md"));
     assert!(released.contains("`meshkit_agent_requests_total` has the label outcome"));
-    contains(
-        &metrics(&["docs/metrics.md", "docs/agent.md"].map(today).concat()),
-        &released,
-    );
+    contains(&metrics(&today("docs/reference/metrics.md")), &released);
 }
 
 /// Returns one line for each default in a chart's `values.yaml`, with its whole path.

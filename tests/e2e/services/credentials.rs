@@ -116,7 +116,7 @@ fn members_routers_and_watches_outlive_the_runbooks_ca_rotation(sdk: &str) {
     let (watcher, caller) = (Watcher::start(&mesh, &ops), client_of(&ops));
     wait(caller.list_peers(Default::default())).unwrap();
 
-    let steps = steps_of("rotate-certificates-and-keys.md");
+    let steps = steps_of("operating/certificates.md");
     let step = |mesh: &Mesh, heading: &str| {
         let is_step = |title: &str| title.contains("certificate authority") && title.ends_with(heading);
         let (_, commands) = steps.iter().find(|(title, _)| is_step(title)).unwrap();

@@ -218,7 +218,7 @@ struct Source {
     cursor_after: String,
 }
 
-const RUNBOOK: &str = "back-up-and-restore.md";
+const RUNBOOK: &str = "operating/backups.md";
 
 #[test]
 fn a_whole_cluster_is_restored_and_equals_its_source() {
@@ -497,7 +497,7 @@ fn check_restored_mesh_serves(mesh: &Mesh, restored: &mut Restored, source: &Sou
     .unwrap();
 }
 
-const LOST: &str = "recover-lost-quorum.md";
+const LOST: &str = "runbooks/recover-lost-quorum.md";
 
 #[test]
 fn one_node_recovers_from_a_lost_quorum_and_the_cluster_grows_again() {

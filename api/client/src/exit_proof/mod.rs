@@ -1,7 +1,8 @@
 //! The proof that a peer's process has exited: the kernel frees a file lock only after its holder has ended.
 //!
 //! A [`Member`](crate::peer::Member) locks a file that holds its secret. A sentinel or a successor that gets the lock
-//! reports the crash, and the peer's shards move without waiting for its lease. `docs/recovery.md` has the format.
+//! reports the crash, and the peer's shards move without waiting for its lease.
+//! `docs/concepts/ownership-rules.md` has the format.
 
 mod file;
 mod folder;

@@ -18,7 +18,7 @@ pub struct Token {
 impl Token {
     /// Returns 40 digits that sort as the tokens do, as text or as an exact number: 20 for each epoch.
     ///
-    /// A 64-bit integer or a float cannot hold them. `docs/fencing.md` has recipes for stores.
+    /// A 64-bit integer or a float cannot hold them. `docs/services/fencing.md` has recipes for stores.
     pub fn fence(&self) -> String {
         format!("{:020}{:020}", self.mesh_epoch, self.shard_epoch)
     }

@@ -7,7 +7,7 @@ class MeshError(Exception):
     """A refusal by the mesh, or a failure to reach it.
 
     Attributes:
-        code: A stable name such as `not_found`. docs/errors has a page for each code of the mesh.
+        code: A stable name such as `not_found`. docs/reference/errors explains each code of the mesh.
         detail: The cause.
         hint: The next step; may be empty.
         retryable: True if the same call may succeed later.

@@ -1,5 +1,5 @@
 //! The sections of the configuration file. Their doc comments become the text of `config print-default` and
-//! `docs/configuration.md`.
+//! `docs/reference/node-keys.md`.
 
 mod api;
 mod auth;

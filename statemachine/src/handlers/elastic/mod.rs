@@ -1,4 +1,4 @@
-//! Commands for elastic namespaces, whose shards are ranges of key hashes (docs/elastic.md).
+//! Commands for elastic namespaces, whose shards are ranges of key hashes (docs/concepts/load.md).
 
 mod namespace;
 mod readers;

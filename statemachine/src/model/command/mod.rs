@@ -1,7 +1,7 @@
 //! The table of all mesh commands. The files beside it define the commands' fields, by subject.
 //!
 //! To add a mutation, define its struct and append its name to the table. Then implement [`Handler`](crate::Handler) for
-//! it in `handlers/`. The pipeline in `apply.rs` needs no change (docs/adding-a-command.md).
+//! it in `handlers/`. The pipeline in `apply.rs` needs no change (docs/internals/adding-a-command.md).
 
 mod access;
 mod drains;

@@ -7,7 +7,7 @@ use super::fleet::{Fleet, due, runs};
 const OPTIMA: &str = include_str!("../../golden/planner-optima.txt");
 
 #[test]
-#[allow(clippy::print_stdout, reason = "docs/performance-rebalancer.md quotes the figures")]
+#[allow(clippy::print_stdout, reason = "docs/reference/performance.md quotes the figures")]
 fn planner_settles_95_percent_of_cases_within_115_percent_of_the_optimum() {
     let (mut cases, mut settled, mut moves, mut fewest_moves) = (0, 0, 0, 0);
     for line in OPTIMA.lines().filter(|line| !line.starts_with('#')) {

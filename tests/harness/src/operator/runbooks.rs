@@ -1,17 +1,36 @@
 //! Reads the commands that the documents print.
 
-use std::fs;
+use std::{collections::BTreeMap, fs};
 
 use crate::root;
 
+/// Returns a page below `docs/`, or one of its [`sections`], such as `operating/nodes.md#grow-a-cluster`.
+fn read(runbook: &str) -> String {
+    let Some((page, anchor)) = runbook.split_once('#') else {
+        return fs::read_to_string(root().join("docs").join(runbook)).unwrap();
+    };
+    sections(page)
+        .remove(anchor)
+        .unwrap_or_else(|| panic!("{runbook} does not exist"))
+}
+
+/// Returns the `##` sections of a page by their anchors. Their headings move up a level, so each reads like a page.
+pub fn sections(page: &str) -> BTreeMap<String, String> {
+    let section = |text: &str| {
+        let heading = text.lines().next().unwrap_or_default();
+        (heading.to_lowercase().replace(' ', "-"), text.replace("\n###", "\n##"))
+    };
+    read(page).split("\n## ").skip(1).map(section).collect()
+}
+
 /// Returns the commands of a runbook, in order.
 pub fn commands_of(runbook: &str) -> Vec<String> {
-    commands(&fs::read_to_string(root().join("docs/runbooks").join(runbook)).unwrap())
+    commands(&read(runbook))
 }
 
 /// Returns the commands under one heading of a runbook, in order. Panics if there are none.
 pub fn commands_under(runbook: &str, heading: &str) -> Vec<String> {
-    let text = fs::read_to_string(root().join("docs/runbooks").join(runbook)).unwrap();
+    let text = read(runbook);
     let begin = format!("## {heading}\n");
     let mut sections = text.split_inclusive('\n').skip_while(|line| **line != begin).skip(1);
     let section: String = sections.by_ref().take_while(|line| !line.starts_with("## ")).collect();
@@ -51,7 +70,7 @@ fn without_comment(command: &str) -> String {
 
 /// Returns the commands under each heading of a runbook, in order. A subheading is named `heading: subheading`.
 pub fn steps_of(name: &str) -> Vec<(String, Vec<String>)> {
-    let text = fs::read_to_string(root().join("docs/runbooks").join(name)).unwrap();
+    let text = read(name);
     let mut steps: Vec<(String, Vec<String>)> = Vec::new();
     let mut section = String::new();
     for line in text.lines() {

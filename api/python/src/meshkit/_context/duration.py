@@ -1,4 +1,4 @@
-"""Durations as docs/input.md defines them: `500ms`, `1m30s`, `90 min`, `PT1H`."""
+"""Durations as docs/reference/input.md defines them: `500ms`, `1m30s`, `90 min`, `PT1H`."""
 
 import re
 

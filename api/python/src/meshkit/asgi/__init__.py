@@ -1,6 +1,6 @@
 """ASGI middleware that makes each worker process a peer, and serves each request at the owner of its key.
 
-It needs the extra `meshkit[asgi]`. docs/python-servers.md is its manual.
+It needs the extra `meshkit[asgi]`. docs/services/python.md is its manual.
 """
 
 try:

@@ -95,7 +95,7 @@ fn assert_refused(result: Result<Principal, Error>, cause: &str) {
     assert!(!error.problem().hint.is_empty() && !error.is_retryable(), "{error}");
 }
 
-/// The rows are those of docs/sign-on.md.
+/// The rows are those of docs/operating/sign-on.md.
 #[test]
 fn claims_of_keycloak_entra_okta_and_google_map_to_a_subject_and_scopes() {
     let oid = "3f2a9c1e-0000-4000-8000-5d7b6a1c9e42";

@@ -1,4 +1,4 @@
-//! The reference tables of `docs/api/rebalancer.md` are complete and current.
+//! The reference tables of `docs/reference/api/rebalancer.md` are complete and current.
 
 use std::{collections::BTreeSet, fs, path::Path};
 
@@ -9,7 +9,8 @@ use statemachine::record::{DEFINITIONS, EXTRA_WEIGHT, GuardrailRule, RebalancerS
 /// Asserts that the first `columns` cells of the table rows under a heading are exactly the expected ones.
 #[track_caller]
 fn assert_rows(heading: &str, columns: usize, expected: impl IntoIterator<Item = impl Into<String>>) {
-    let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/api/rebalancer.md")).unwrap();
+    let page = fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("../../docs/reference/api/rebalancer.md"))
+        .unwrap();
     let section = page
         .split("\n## ")
         .find(|section| section.starts_with(heading))
