@@ -27,13 +27,13 @@ const KEYS: usize = 4 * SHARDS;
 const REST: Duration = Duration::from_secs(6);
 
 /// The agents of a service, oldest first, and a load balancer's list of their ports.
-struct Fleet<'a> {
+struct AgentGroup<'a> {
     service: &'a Service<'a>,
     agents: VecDeque<Agent>,
     ports: &'a RwLock<Vec<u16>>,
 }
 
-impl<'a> Fleet<'a> {
+impl<'a> AgentGroup<'a> {
     fn start(service: &'a Service, ports: &'a RwLock<Vec<u16>>) -> Result<Self> {
         let agents = (0..AGENTS).map(|_| service.start_agent()).collect::<Result<_>>()?;
         let fleet = Self { service, agents, ports };
@@ -105,12 +105,12 @@ fn count(ports: &RwLock<Vec<u16>>) -> (u64, Vec<io::Error>, Duration) {
 /// Replaces agents one by one under load, then grows the service by two and shrinks it again.
 pub(super) fn restart(service: &Service, restarts: u16, report: &mut Report) -> Result<()> {
     let ports = RwLock::default();
-    let mut fleet = Fleet::start(service, &ports)?;
+    let mut fleet = AgentGroup::start(service, &ports)?;
     wait_until(PATIENCE, "owners", || keys_of(&fleet.agents[0]).is_ok())?;
     let results = thread::scope(|scope| {
         let clients = [(); CLIENTS].map(|()| scope.spawn(|| count(&ports)));
-        let replace = [Fleet::remove, Fleet::add].repeat(restarts.into());
-        let scale = [Fleet::add, Fleet::add, Fleet::remove, Fleet::remove];
+        let replace = [AgentGroup::remove, AgentGroup::add].repeat(restarts.into());
+        let scale = [AgentGroup::add, AgentGroup::add, AgentGroup::remove, AgentGroup::remove];
         let changed = replace.iter().chain(&scale).try_for_each(|change| change(&mut fleet));
         ports.write().unwrap_or_else(PoisonError::into_inner).clear();
         changed.map(|()| Vec::from_iter(clients.into_iter().flat_map(|client| client.join())))
@@ -138,7 +138,7 @@ pub(super) fn restart(service: &Service, restarts: u16, report: &mut Report) -> 
 /// Kills one service after another, and asks another agent for all its keys.
 pub(super) fn kill(service: &Service, kills: u16, report: &mut Report) -> Result<()> {
     let ports = RwLock::default();
-    let (mut fleet, mut times, mut failed) = (Fleet::start(service, &ports)?, Vec::new(), 0);
+    let (mut fleet, mut times, mut failed) = (AgentGroup::start(service, &ports)?, Vec::new(), 0);
     for _ in 0..kills {
         thread::sleep(REST);
         let victim = fleet.take_oldest()?;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use rustix::process::Signal;
 use tokio::time::sleep;
 
-use super::fleet::{Fleet, NODES, PATIENCE, PEERS, PEERS_MAX};
+use super::fleet::{CrashingPeers, NODES, PATIENCE, PEERS, PEERS_MAX};
 use crate::Result;
 
 /// The time between two faults. The crash brake holds shards back after an earlier crash.
@@ -47,7 +47,7 @@ pub(super) struct Tally {
 }
 
 impl Fault {
-    pub async fn repeat(self, mut fleet: Fleet<'_>, rounds: u16) -> Result<Tally> {
+    pub async fn repeat(self, mut fleet: CrashingPeers<'_>, rounds: u16) -> Result<Tally> {
         let mut tally = Tally::default();
         fleet.fill_up(if self == Self::Poison { PEERS_MAX } else { PEERS })?;
         fleet.wait_until_even().await?;
@@ -71,7 +71,7 @@ impl Fault {
     }
 
     /// Fails the oldest peers, and measures the time until others serve their keys.
-    async fn replace(self, fleet: &mut Fleet<'_>, tally: &mut Tally) -> Result<()> {
+    async fn replace(self, fleet: &mut CrashingPeers<'_>, tally: &mut Tally) -> Result<()> {
         let follower = fleet.leader(None).await? % NODES + 1;
         let mut victims = fleet.take_oldest(if let Self::Kill(count) = self { count } else { 1 });
         let (keys, network) = (fleet.keys_of(&victims), fleet.mesh.network()?.clone());
@@ -110,7 +110,7 @@ impl Fault {
     }
 
     /// Injects a fault that the peers' leases must outlast.
-    async fn disturb(self, fleet: &mut Fleet<'_>, tally: &mut Tally) -> Result<()> {
+    async fn disturb(self, fleet: &mut CrashingPeers<'_>, tally: &mut Tally) -> Result<()> {
         let (owners, stops, leader) = (fleet.owners(), fleet.stops().await?, fleet.leader(None).await?);
         if self == Self::Pause {
             let peer = &mut fleet.peers[rand::random_range(0..PEERS)].process.running;

@@ -55,7 +55,7 @@ impl Process {
     }
 }
 
-pub(super) struct Fleet<'a> {
+pub(super) struct CrashingPeers<'a> {
     pub mesh: &'a mut Mesh,
     client: Client,
     service: String,
@@ -69,7 +69,7 @@ pub(super) struct Fleet<'a> {
     starts: usize,
 }
 
-impl<'a> Fleet<'a> {
+impl<'a> CrashingPeers<'a> {
     pub async fn start(mesh: &'a mut Mesh, service: String, sdk: Sdk, terms: Terms) -> Result<Self> {
         let replicas = u8::from(terms.cold_prepare > 0);
         let create = format!("namespaces create {service} --service {service} --shards {SHARDS} --replicas {replicas}");

@@ -10,7 +10,7 @@ use harness::{Mesh, Network};
 
 use self::{
     faults::{Fault, Tally},
-    fleet::{Fleet, NODES, PEERS_MAX, Sdk},
+    fleet::{CrashingPeers, NODES, PEERS_MAX, Sdk},
     peer::Terms,
 };
 use crate::{Error, Result, report::Report};
@@ -100,7 +100,7 @@ pub fn run(options: &Options, progress: impl Fn(&str)) -> Result<Report> {
             let service = format!("{sdk:?}-{}", case.name).to_lowercase();
             progress(&service);
             let tally = runtime.block_on(async {
-                let fleet = Fleet::start(&mut mesh, service.clone(), *sdk, case.terms).await?;
+                let fleet = CrashingPeers::start(&mut mesh, service.clone(), *sdk, case.terms).await?;
                 case.fault.repeat(fleet, options.rounds).await
             })?;
             progress(&format!("{service}: {tally:.2?}"));

@@ -5,7 +5,7 @@ use std::fs;
 use harness::{RegionOptions, Regions, SOON, Site, operator::shell::shell, wait_until};
 
 use super::{
-    fleet::Fleet,
+    fleet::RegionPeers,
     operator::{attempt, cut_peers, peers, play, run},
     writer::Writer,
 };
@@ -17,7 +17,7 @@ fn planned_failback_emergency_return_and_failback_lose_no_write_unseen() {
         ..RegionOptions::default()
     };
     let mut regions = Regions::start(options).unwrap();
-    let fleet = Fleet::start(&regions);
+    let fleet = RegionPeers::start(&regions);
     let writer = Writer::start(regions.client(0, "admin").unwrap());
 
     wait_for_dry_run(&regions, "clusters promote dev-2");

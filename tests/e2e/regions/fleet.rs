@@ -29,7 +29,7 @@ type BoxFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 const PEERS: [&str; 2] = ["edge-1", "edge-2"];
 const SHARDS: usize = 8;
 
-pub struct Fleet {
+pub struct RegionPeers {
     log: Arc<ShardLog>,
     _peers: JoinSet<()>,
 }
@@ -46,7 +46,7 @@ struct LoggingDuty {
     log: Arc<ShardLog>,
 }
 
-impl Fleet {
+impl RegionPeers {
     pub fn start(regions: &Regions) -> Self {
         let log = Arc::<ShardLog>::default();
         let mut peers = JoinSet::new();

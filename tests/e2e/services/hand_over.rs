@@ -42,7 +42,7 @@ struct LogLine {
     details: Vec<String>,
 }
 
-struct Fleet<'a> {
+struct ExamplePeers<'a> {
     mesh: &'a Mesh,
     sdk: Client,
     shards: u32,
@@ -53,7 +53,7 @@ fn endpoint(peer: &str) -> String {
     format!("{peer}.example:7000")
 }
 
-impl<'a> Fleet<'a> {
+impl<'a> ExamplePeers<'a> {
     /// Starts the peers, creates the namespace, and waits until all its shards are served.
     fn new(mesh: &'a Mesh, peers: &[&str], shards: u32) -> Self {
         let mut fleet = Self {
@@ -190,7 +190,7 @@ fn rolling_restart_hands_every_shard_over_and_a_sixth_peer_is_filled() {
     let mesh = Mesh::start(Options::default()).unwrap();
     mesh.mesh(["config", "set", "rebalance.ramp=0s", "--yes"]).ok().unwrap();
     let peers = ["p1", "p2", "p3", "p4", "p5", "p6"];
-    let mut fleet = Fleet::new(&mesh, &peers[..5], 320);
+    let mut fleet = ExamplePeers::new(&mesh, &peers[..5], 320);
     wait_until(SOON, "recorded load", || fleet.presence("p1").hottest.len() == 16).unwrap();
 
     for peer in &peers[..5] {
@@ -244,7 +244,7 @@ fn start_map(mesh: &Mesh) -> ShardMap {
 fn peer_and_router_work_with_a_released_leader_and_after_its_upgrade() {
     Programs::find().unwrap().check_released().unwrap();
     let mut mesh = Mesh::start_as(one_node(), Programs::RELEASED_NODE).unwrap();
-    let mut fleet = Fleet::new(&mesh, &["p1"], 8);
+    let mut fleet = ExamplePeers::new(&mesh, &["p1"], 8);
     fleet.stop(&["p1"]);
     // A peer that kept sending HANDING_OVER would have stopped because its lease ran out.
     let stops = fleet.log().into_iter().filter(|line| line.verb == "stop");

@@ -75,7 +75,7 @@ async fn describe_read(read: Option<Extension<ReadClaim>>, claim: Option<Extensi
     format!("{is_reader:?}")
 }
 
-struct Fleet {
+struct LayeredService {
     mesh: Mesh,
     store: Store,
 }
@@ -85,7 +85,7 @@ struct Server {
     layer: ShardLayer,
 }
 
-impl Fleet {
+impl LayeredService {
     fn new(shards: u32) -> Self {
         Self::with_flags(&format!("--shards {shards}"))
     }
@@ -159,7 +159,7 @@ fn send(address: &str, path: &str) -> (u16, String) {
 
 #[test]
 fn a_request_at_any_server_reaches_the_owner_with_its_claim() {
-    let fleet = Fleet::new(1);
+    let fleet = LayeredService::new(1);
     let owner = fleet.start(SOON);
     let served = send(&owner.address, "/echo/k");
     let token = owner.layer.member().claim("k").unwrap().token;
@@ -177,7 +177,7 @@ fn a_request_at_any_server_reaches_the_owner_with_its_claim() {
 
 #[test]
 fn only_a_read_has_a_read_claim_and_its_owner_also_has_the_token() {
-    let fleet = Fleet::new(1);
+    let fleet = LayeredService::new(1);
     let owner = fleet.start(SOON);
     assert_eq!(send(&owner.address, "/read/k"), (200, "Some(false)".to_owned()));
     assert_eq!(send(&owner.address, "/write/k"), (200, "None".to_owned()));
@@ -185,7 +185,7 @@ fn only_a_read_has_a_read_claim_and_its_owner_also_has_the_token() {
 
 #[test]
 fn peer_that_had_no_request_reads_a_hot_key_without_a_token_and_gets_no_write() {
-    let fleet = Fleet::with_flags("--readers-max 1");
+    let fleet = LayeredService::with_flags("--readers-max 1");
     let servers = [fleet.start(SOON), fleet.start(SOON)];
     wait_until(PATIENCE, "a read on a reader", || {
         let mut responses = (0..50).map(|_| send(&servers[0].address, "/read/hot"));
@@ -202,7 +202,7 @@ fn peer_that_had_no_request_reads_a_hot_key_without_a_token_and_gets_no_write() 
 
 #[test]
 fn rolling_restarts_fail_no_request_and_lose_no_update() {
-    let (fleet, is_done) = (Fleet::new(12), AtomicBool::new(false));
+    let (fleet, is_done) = (LayeredService::new(12), AtomicBool::new(false));
     let (entry, mut last) = (fleet.start(SOON), fleet.start(SOON));
     let client = |number: usize| {
         let (key, mut sent) = (format!("k{number}"), 0);
@@ -229,7 +229,7 @@ fn rolling_restarts_fail_no_request_and_lose_no_update() {
 
 #[test]
 fn a_hand_over_waits_for_a_running_handler_and_serves_other_keys_meanwhile() {
-    let fleet = Fleet::new(1);
+    let fleet = LayeredService::new(1);
     let (owner, stalled, other) = fleet.stalled_pair(SOON);
     thread::scope(|scope| {
         scope.spawn(|| wait(owner.layer.leave()).unwrap());
@@ -246,7 +246,7 @@ fn a_hand_over_waits_for_a_running_handler_and_serves_other_keys_meanwhile() {
 
 #[test]
 fn a_handler_that_outlasts_the_hand_over_is_dropped() {
-    let fleet = Fleet::new(1);
+    let fleet = LayeredService::new(1);
     let (owner, stalled, other) = fleet.stalled_pair(Duration::from_millis(200));
     wait(owner.layer.leave()).unwrap();
     assert_eq!(stalled.join().unwrap(), 502);
@@ -258,7 +258,7 @@ fn a_handler_that_outlasts_the_hand_over_is_dropped() {
 
 #[test]
 fn a_hand_over_waits_for_the_body_of_a_response_whose_client_has_left() {
-    let fleet = Fleet::new(1);
+    let fleet = LayeredService::new(1);
     let owner = fleet.start(SOON);
     assert_eq!(send(&owner.address, "/count/k").0, 200);
     let other = fleet.start(SOON);

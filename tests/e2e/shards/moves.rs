@@ -295,13 +295,13 @@ impl PeerState {
 }
 
 /// The simulated peers and the record of what they serve.
-struct Fleet {
+struct ProtocolPeers {
     namespace: String,
     peers: Vec<SimulatedPeer>,
     served: Arc<Served>,
 }
 
-impl Fleet {
+impl ProtocolPeers {
     fn start(mesh: &Mesh, ids: &[String], shards: u32) -> Self {
         let namespace = create_active_namespace(mesh, shards);
         let served = Arc::new(Served::default());
@@ -406,7 +406,7 @@ fn a_heartbeat_is_the_peers_own(mesh: &Mesh, peers: &[String]) {
 }
 
 /// Only the peer that a move waits for can advance it to the next step.
-fn a_move_waits_for_the_right_peer(mesh: &Mesh, fleet: &Fleet) {
+fn a_move_waits_for_the_right_peer(mesh: &Mesh, fleet: &ProtocolPeers) {
     let before = shard(mesh, &fleet.namespace, 0);
     let (source, target) = (fleet.peer(&before.owner), fleet.another(&before.owner));
     for peer in [source, target] {
@@ -436,7 +436,7 @@ fn a_move_waits_for_the_right_peer(mesh: &Mesh, fleet: &Fleet) {
 }
 
 /// A drain moves all shards of its peer, and reports its progress.
-fn a_drain_moves_shards(mesh: &Mesh, fleet: &Fleet, peer: &str) {
+fn a_drain_moves_shards(mesh: &Mesh, fleet: &ProtocolPeers, peer: &str) {
     let owned = owned_by(mesh, &fleet.namespace, peer);
     assert!(owned > 0);
     let request = DrainPeerRequest {
@@ -456,7 +456,7 @@ fn a_drain_moves_shards(mesh: &Mesh, fleet: &Fleet, peer: &str) {
 }
 
 /// A silent peer is suspected, then declared dead. Its shards move to other peers, and it returns without any.
-fn a_silent_peer_dies(mesh: &Mesh, fleet: &Fleet, peer: &str) {
+fn a_silent_peer_dies(mesh: &Mesh, fleet: &ProtocolPeers, peer: &str) {
     assert!(owned_by(mesh, &fleet.namespace, peer) > 0);
     fleet.peer(peer).speaks(false);
     wait_health(mesh, peer, Health::Suspect, SOON);
@@ -474,7 +474,7 @@ fn a_silent_peer_dies(mesh: &Mesh, fleet: &Fleet, peer: &str) {
 }
 
 /// If all peers fall silent, the mesh assumes a network fault. It declares no peer dead, and reports why.
-fn mass_silence_declares_no_peer_dead(mesh: &Mesh, fleet: &Fleet) {
+fn mass_silence_declares_no_peer_dead(mesh: &Mesh, fleet: &ProtocolPeers) {
     let count = fleet.peers.len();
     fleet.peers.iter().for_each(|peer| peer.speaks(false));
     for peer in &fleet.peers {
@@ -569,7 +569,7 @@ fn every_node_reports_the_mass_silence(mesh: &Mesh, count: usize) {
 
 /// During a mass silence, draining a silent peer moves its shards to live peers without its acknowledgement. Other
 /// silent peers keep their shards.
-fn a_silent_peer_that_is_drained_is_given_up(mesh: &Mesh, fleet: &mut Fleet) {
+fn a_silent_peer_that_is_drained_is_given_up(mesh: &Mesh, fleet: &mut ProtocolPeers) {
     let silent: Vec<String> = fleet.peers.iter().map(|peer| peer.id.clone()).collect();
     let [drained, others @ ..] = silent.as_slice() else {
         panic!("a fleet without peers");
@@ -623,7 +623,7 @@ fn live_peers_serve_and_hand_over() {
     let peers = registered(&mesh, 3);
     peers_without_heartbeats_get_shards(&mesh, &peers);
     a_heartbeat_is_the_peers_own(&mesh, &peers);
-    let mut fleet = Fleet::start(&mesh, &peers, 12);
+    let mut fleet = ProtocolPeers::start(&mesh, &peers, 12);
     let shown = presence(&mesh);
     assert_eq!(shown.items.len(), 3);
     for item in &shown.items {
@@ -650,7 +650,7 @@ fn live_peers_serve_and_hand_over() {
 fn moves_outlive_their_leader_at_each_step() {
     let mut mesh = Mesh::start(drains_take(Duration::from_millis(200))).unwrap();
     let peers = registered(&mesh, 3);
-    let fleet = Fleet::start(&mesh, &peers, 12);
+    let fleet = ProtocolPeers::start(&mesh, &peers, 12);
     let mut killer = Killer::default();
     for number in 0..2 {
         let before = shard(&mesh, &fleet.namespace, number);
