@@ -6,9 +6,7 @@ use std::{collections::BTreeMap, fs, path::Path};
 
 use harness::root;
 
-use super::golden;
-
-pub const PAGE: &str = "docs/reference/metrics.md";
+use super::golden::{self, METRICS_PAGE as PAGE};
 
 /// Adds the name and help text of each metric that the source under `path` declares.
 fn scan(path: &Path, metrics: &mut BTreeMap<String, String>) {

@@ -18,7 +18,7 @@ use harness::{
     wait_for,
 };
 
-use super::{golden, metric_help::PAGE, promtool::remedy};
+use super::{golden, golden::METRICS_PAGE as PAGE, promtool::remedy};
 
 /// Each documented metric's type and labels, and true if it is exported from the start.
 type Documented = BTreeMap<String, (String, BTreeSet<String>, bool)>;
