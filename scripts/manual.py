@@ -36,6 +36,16 @@ smart-punctuation = false
 fold.enable = true
 playground.runnable = false
 print.enable = false
+additional-js = ["copy.js"]
+"""
+# Makes the copy button of a `console` block leave out prompts and output.
+COPY_JS = r"""
+const wholeText = playground_text;
+playground_text = (block, hidden) => {
+  const text = wholeText(block, hidden);
+  const commands = block.querySelector(".language-console") && text.match(/(?<=^\$ )(.*\\\n)*.*/gm);
+  return commands ? commands.join("\n") : text;
+};
 """
 
 # The text of each document, by its path from the root.
@@ -104,6 +114,10 @@ def build(pages: Pages) -> None:
         if (ROOT / path).is_file():
             (book / "src" / path).parent.mkdir(parents=True, exist_ok=True)
             shutil.copy(ROOT / path, book / "src" / path)
+        else:
+            folder = shutil.copytree(ROOT / path, book / "src" / path, dirs_exist_ok=True)
+            names = sorted(file.name for file in folder.iterdir() if file.is_file() and file.suffix != ".md")
+            (folder / "index.html").write_text("".join(f'<a href="{name}">{name}</a><br>' for name in names))
 
     def entry(page: str, depth: int) -> str:
         return f"{'  ' * depth}- [{headings(pages[page])[0]}]({page})"
@@ -112,6 +126,7 @@ def build(pages: Pages) -> None:
     others = [entry(page, 1) for page in pages if page not in manual and not page.startswith("docs/")]
     summary = [*map(entry, manual, manual.values()), "- [Packages, samples and deployment]()", *others]
     (book / "src/SUMMARY.md").write_text("\n".join(summary), "utf-8")
+    (book / "copy.js").write_text(COPY_JS)
     (book / "book.toml").write_text(BOOK)
     tools = subprocess.check_output([ROOT / "scripts/tool.sh", "mdbook"], text=True).strip()
     os.environ["PATH"] = tools + os.pathsep + os.environ["PATH"]
