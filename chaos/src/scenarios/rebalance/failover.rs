@@ -27,7 +27,7 @@ pub enum LeaderFault {
     PowerLoss,
     /// The leader is cut off from the other nodes. It keeps running, and peers still reach it.
     Partition,
-    /// The leader's links hold or lose messages. With [`LinkFault::Reset`], a reset then discards the held ones.
+    /// The leader's links hold or lose messages. With `Reset`, a reset then discards the held ones.
     Links(LinkFault),
 }
 
