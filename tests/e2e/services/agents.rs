@@ -34,7 +34,7 @@ pub const PATIENCE: Duration = Duration::from_secs(300);
 pub struct Agent {
     pub name: String,
     pub address: String,
-    admin: String,
+    pub admin: String,
     pub process: Running,
 }
 

@@ -1,6 +1,6 @@
 //! Members and routers of both SDKs that keep running while their surroundings change.
 
-mod agents;
+pub(crate) mod agents;
 mod cache_sample;
 mod credentials;
 mod dns;
