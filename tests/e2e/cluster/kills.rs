@@ -30,7 +30,8 @@ use proto::v1::{GetPeerRequest, PatchPeerRequest, Peer, RegisterPeerRequest};
 const WRITERS: usize = 4;
 /// Labels that a writer sets on one peer before it moves to the next. A peer may have 64.
 const LABELS: u64 = 50;
-/// Maximum time without an acknowledged write after the leader is killed.
+/// Maximum time without an acknowledged write after the leader is killed. A client that missed the death would wait
+/// for the idle timeout of QUIC, which is 8 s.
 const FAILOVER_MAX: Duration = Duration::from_secs(5);
 
 /// Retries a change under its idempotency key until it gets a response. If all nodes are down, the SDK fails at once
