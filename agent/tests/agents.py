@@ -22,6 +22,10 @@ HOST = f"127.{os.getpid() >> 8 & 255 | 1}.{os.getpid() & 255}.1"
 _ports = iter(range(20_000, 32_000))
 
 
+def needs(name: str) -> pytest.MarkDecorator:
+    return pytest.mark.skipif(name in os.environ.get("MESHKIT_MISSING", "").split(","), reason=f"needs {name}")
+
+
 def free_port() -> int:
     """Returns a port that is free on all addresses, below those that the kernel hands out."""
     for port in _ports:
@@ -65,6 +69,8 @@ class Agent:
     admin: int
     process: subprocess.Popen[bytes]
     log: Path
+    # The service's port on 127.0.0.1.
+    upstream: int = 0
 
     def is_ready(self) -> bool:
         assert self.process.poll() is None, self.log.read_text()
@@ -75,6 +81,10 @@ class Agent:
     def metric(self, series: str) -> float:
         lines = request(self.admin, "/metrics").body.decode().splitlines()
         return next(float(line.split()[-1]) for line in lines if line.startswith(f"meshkit_agent_{series} "))
+
+    def peak_memory_mib(self) -> float:
+        lines = Path(f"/proc/{self.process.pid}/status").read_text().splitlines()
+        return next(int(line.split()[1]) for line in lines if line.startswith("VmHWM")) / 1024
 
     def stop(self) -> int:
         self.process.terminate()
@@ -126,11 +136,14 @@ class Service:
         """Starts an agent. `{port}` in the command and in the flags becomes the service's port."""
         port, upstream = free_port(), free_port()
         command = command or [sys.executable, str(HERE / "plain_service.py"), "{port}", str(self.folder), cache]
-        defaults = {"--key": "path:2", "--cache": "none", "--linger": "200ms"}
-        arguments = ["agent", "--service", self.name, "--listen", f"{HOST}:{port}", "--upstream", "127.0.0.1:{port}"]
+        defaults = {"--listen": f"{HOST}:{port}", "--upstream": "127.0.0.1:{port}"}
+        defaults |= {"--key": "path:2", "--cache": "none", "--linger": "200ms"}
+        arguments = ["agent", "--service", self.name]
         arguments += [word for flag in defaults if flag not in flags for word in (flag, defaults[flag])]
         arguments += [*map(str, flags), "--", *command]
-        return self.spawn(name, port, *(word.replace("{port}", str(upstream)) for word in arguments))
+        agent = self.spawn(name, port, *(word.replace("{port}", str(upstream)) for word in arguments))
+        agent.upstream = upstream
+        return agent
 
     def start(self, name: str, *flags: str | Path, **options: Any) -> Agent:
         agent = self.launch(name, *flags, **options)
@@ -142,6 +155,18 @@ class Service:
         proxy = self.spawn("proxy", port, "proxy", "--namespace", self.name, "--listen", f"{HOST}:{port}", *flags)
         wait_for(proxy.is_ready)
         return proxy
+
+    def serve(self, address: tuple[str, int], *command: str | int | Path) -> None:
+        """Runs a server without an agent, and waits until it listens."""
+        process = self.stack.enter_context(subprocess.Popen([str(word) for word in command]))
+        self.stack.callback(process.kill)
+
+        def is_listening() -> bool:
+            assert process.poll() is None
+            with socket.socket() as probe:
+                return probe.connect_ex(address) == 0
+
+        wait_for(is_listening)
 
     def shards(self) -> list[v1.Shard]:
         return list(self.admin.iter_shards(v1.ListShardsRequest(namespace=self.name)))

@@ -3,6 +3,7 @@
 Its counters are files in FOLDER. CACHE is `none`, `naive`, `token`, `hooks`, or `exit`, which saves only at SIGTERM.
 """
 
+import base64
 import hashlib
 import json
 import os
@@ -36,6 +37,11 @@ def count_slowly(key: str) -> None:
     path.write_text(str(value + 1))
 
 
+def wait_for_file(name: str) -> None:
+    while not (FOLDER / name).exists():
+        time.sleep(0.02)
+
+
 def save_and_exit(*_: object) -> None:
     time.sleep(0.3)
     for key, (_shard, _token, value) in cached.items():
@@ -66,7 +72,7 @@ class Handler(BaseHTTPRequestHandler):
         _, verb, key, *_ = f"{self.path}/".split("/")
         getattr(self, f"serve_{verb}")(key)
 
-    do_POST = do_GET
+    do_POST = do_OPTIONS = do_GET
 
     def serve_health(self, _: str) -> None:
         self.reply(500 if (FOLDER / f"sick-{os.getpid()}").exists() else 200)
@@ -109,6 +115,19 @@ class Handler(BaseHTTPRequestHandler):
         count_slowly(key)
         self.wfile.write(b"6\r\nsaved\n\r\n0\r\n\r\n")
 
+    def serve_export(self, key: str) -> None:
+        self.begin_chunks("text/plain")
+        wait_for_file(f"gate-{key}")
+        self.wfile.write(b"6\r\nsaved\n\r\n0\r\n\r\n")
+
+    def serve_file(self, key: str) -> None:
+        self.send_response(200)
+        self.send_header("Content-Length", "13")
+        self.end_headers()
+        self.wfile.write(b"loaded\n")
+        wait_for_file(f"gate-{key}")
+        self.wfile.write(b"saved\n")
+
     def serve_nested(self, port: str) -> None:
         """Calls another key through the agent at this port."""
         time.sleep(0.1)
@@ -137,11 +156,16 @@ class Handler(BaseHTTPRequestHandler):
         note("tokens", self.headers["Mesh-Fence"])
         self.reply()
 
+    def read_chunk(self) -> bytes:
+        return self.rfile.read(int(self.rfile.readline(), 16) + 2)[:-2]
+
     def serve_echo(self, _: str) -> None:
         digest, left = hashlib.sha256(), int(self.headers.get("Content-Length", 0))
         while left and (chunk := self.rfile.read(min(left, CHUNK))):
             digest.update(chunk)
             left -= len(chunk)
+        while "Transfer-Encoding" in self.headers and (chunk := self.read_chunk()):
+            digest.update(chunk)
         headers = {name.lower(): value for name, value in self.headers.items()}
         self.reply(path=self.path, headers=headers, sha256=digest.hexdigest())
 
@@ -155,9 +179,8 @@ class Handler(BaseHTTPRequestHandler):
 
     def serve_gated(self, key: str) -> None:
         note("gated", key)
-        while not (FOLDER / "gate").exists():
-            time.sleep(0.02)
-        self.reply()
+        wait_for_file("gate")
+        self.serve_echo(key)
 
     def serve_crash(self, key: str) -> None:
         note("crashes", key)
@@ -165,7 +188,12 @@ class Handler(BaseHTTPRequestHandler):
 
     def serve_socket(self, key: str) -> None:
         """Sends each short frame back."""
+        if self.headers["Upgrade"] != "websocket":
+            self.reply(426)
+            return
         self.send_response(101)
+        proof = hashlib.sha1(f"{self.headers['Sec-WebSocket-Key']}258EAFA5-E914-47DA-95CA-C5AB0DC85B11".encode())
+        self.send_header("Sec-WebSocket-Accept", base64.b64encode(proof.digest()).decode())
         self.send_header("Connection", "Upgrade")
         self.send_header("Upgrade", "websocket")
         self.end_headers()

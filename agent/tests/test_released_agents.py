@@ -9,7 +9,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from agents import Agent, Service, request
+from agents import HOST, Agent, Service, free_port, needs, request
+from calls import PROTOCOLS, command_for, echo, echo_grpc, open_channel
 from devmesh import PROGRAMS, DevMesh, wait_for
 from meshkit import v1
 
@@ -17,7 +18,7 @@ RELEASED = PROGRAMS / "released"
 HOOKS = ("--cache", "hooks", "--hooks", "http://127.0.0.1:{port}/hooks")
 METRICS = ('requests_total{outcome="local"}', "request_duration_seconds_count")
 
-pytestmark = pytest.mark.skipif("released" in os.environ.get("MESHKIT_MISSING", "").split(","), reason="needs released")
+pytestmark = needs("released")
 
 
 @pytest.fixture(params=[(RELEASED, PROGRAMS), (PROGRAMS, RELEASED)], ids=["upgrade", "rollback"])
@@ -27,10 +28,10 @@ def releases(request: pytest.FixtureRequest) -> list[Path]:
     return list(request.param)
 
 
-def start(service: Service, programs: Path, name: str, *flags: str | Path, cache: str = "none") -> Agent:
+def start(service: Service, programs: Path, name: str, *flags: str | Path, **options: Any) -> Agent:
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr("agents.PROGRAMS", programs)
-        agent = service.start(name, *flags, cache=cache)
+        agent = service.start(name, *flags, **options)
     wait_for(lambda: service.admin.get_peer(v1.GetPeerRequest(id=agent.name)).health == v1.Peer.ALIVE)
     return agent
 
@@ -90,6 +91,27 @@ def test_headers_hooks_shards_file_and_metrics_are_those_of_the_release(service:
     assert has([prepare["owner"]], id=owner.name, endpoints=endpoints)
     assert has(hooks(service, "stop"), why="moving", **child)
     assert has(hooks(service, "start"), **locate(service))
+
+
+@pytest.mark.parametrize("protocol", PROTOCOLS)
+def test_hop_keeps_body_and_host_also_after_another_release_took_the_owners_address(
+    service: Service, releases: list[Path], protocol: str
+) -> None:
+    service.create(1)
+    address, body = f"{HOST}:{free_port()}", os.urandom(60_000)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("agents.PROGRAMS", releases[0])
+        proxy = service.proxy("--key", "path:2")
+    for name, programs in zip("ab", releases, strict=True):
+        owner = start(service, programs, name, "--listen", address, command=command_for(service, protocol))
+        service.wait_for_owners(owner)
+        if protocol == "grpc":
+            # The release replaces the authority of every call.
+            echo_grpc(open_channel(service, proxy.port), body)
+        else:
+            echo(service, protocol, proxy.port, body)
+        owner.process.kill()
+        owner.process.wait()
 
 
 def test_moves_and_a_replacement_lose_no_request_and_no_update(service: Service, releases: list[Path]) -> None:

@@ -10,7 +10,8 @@ from http.client import HTTPConnection, HTTPSConnection
 from pathlib import Path
 
 import pytest
-from agents import HOST, Agent, Service, describe_token, request
+from agents import HOST, Service, describe_token, request
+from calls import open_websocket
 from devmesh import PATIENCE, wait_for
 from meshkit import Router
 
@@ -19,11 +20,6 @@ def exchange(port: int, message: bytes) -> bytes:
     with socket.create_connection((HOST, port), PATIENCE) as connection:
         connection.sendall(message)
         return connection.recv(4096)
-
-
-def peak_memory_mib(agent: Agent) -> float:
-    lines = Path(f"/proc/{agent.process.pid}/status").read_text().splitlines()
-    return next(int(line.split()[1]) for line in lines if line.startswith("VmHWM")) / 1024
 
 
 def test_any_agent_and_the_proxy_reach_the_owner_that_a_router_names(service: Service) -> None:
@@ -52,6 +48,7 @@ def test_any_agent_and_the_proxy_reach_the_owner_that_a_router_names(service: Se
 def test_forged_headers_never_reach_the_service_or_choose_a_target(service: Service) -> None:
     owner, other = service.pair()
     forged = [("Mesh-Token", "9.9"), ("Mesh_Token", "9.9"), ("Mesh-Shard", "5"), ("Mesh-Owner", f"{HOST}:1")]
+    forged.append(("Mesh-Host", "forged.example"))
     for entry in (owner, other):
         headers = request(entry.port, "/echo/k", None, *forged, ("Connection", "Mesh-Token")).json()["headers"]
         assert {name: value for name, value in headers.items() if "mesh" in name} == {
@@ -102,11 +99,11 @@ def test_request_without_a_key_goes_to_the_local_service_if_asked(service: Servi
 def test_large_bodies_stream_through_in_bounded_memory(service: Service) -> None:
     owner, other = service.pair()
     request(other.port, "/echo/k").json()
-    before = [peak_memory_mib(agent) for agent in (owner, other)]
+    before = [agent.peak_memory_mib() for agent in (owner, other)]
     body = os.urandom(1 << 20) * 128
     assert request(other.port, "/echo/k", body).json()["sha256"] == hashlib.sha256(body).hexdigest()
     assert len(request(other.port, "/zeros/k", None, ("Chunks", "2048")).body) == len(body)
-    assert all(peak_memory_mib(agent) < mib + 16 for agent, mib in zip((owner, other), before, strict=True))
+    assert all(agent.peak_memory_mib() < mib + 16 for agent, mib in zip((owner, other), before, strict=True))
 
 
 def test_request_is_held_during_a_move_and_sent_again_with_its_body(service: Service) -> None:
@@ -154,18 +151,9 @@ def test_key_without_an_owner_and_a_silent_service_get_errors_in_time(service: S
 @pytest.mark.parametrize("entry", [0, 1])
 def test_websocket_is_closed_with_1012_when_its_shard_moves(service: Service, entry: int) -> None:
     agents = service.pair()
-    with (
-        socket.create_connection((HOST, agents[entry].port), PATIENCE) as connection,
-        connection.makefile("rb") as data,
-    ):
-        connection.sendall(b"GET /socket/k HTTP/1.1\r\nHost: h\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n")
-        assert b" 101 " in data.readline()
-        while data.readline().strip():
-            pass
-        connection.sendall(b"\x81\x82\0\0\0\0hi")
-        assert data.read(4) == b"\x81\x02hi"
-        service.move(agents[1])
-        assert data.read() == b"\x88\x02" + (1012).to_bytes(2, "big")
+    data = open_websocket(service, agents[entry].port)
+    service.move(agents[1])
+    assert data.read() == b"\x88\x02" + (1012).to_bytes(2, "big")
     service.wait_for_owners(agents[1])
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 from signal import SIGALRM, SIGHUP, SIGKILL, SIGQUIT, SIGSTOP, SIGTERM, SIGUSR1, SIGUSR2, SIGWINCH, pidfd_send_signal
 
 import pytest
-from agents import HERE, Agent, Service, is_running, request
+from agents import HERE, Agent, Service, is_running, needs, request
 from devmesh import PATIENCE, wait_for
 from users import IS_ROOT, UNPRIVILEGED
 
@@ -31,10 +31,6 @@ bash -c 'set -m; sh -c "$0" &' "$stay"
 exec sh -c "$stay"
 """
 ESCAPED = 5
-
-
-def needs(name: str) -> pytest.MarkDecorator:
-    return pytest.mark.skipif(name in os.environ.get("MESHKIT_MISSING", "").split(","), reason=f"needs {name}")
 
 
 def parent(pid: int) -> int:

@@ -90,6 +90,12 @@ step_gateways() {
     pytest_in agent/tests/gateways.py
 }
 
+# Compares generated requests on their way through nginx and through agents.
+step_differences() {
+    needs nginx typescript
+    pytest_in agent/tests/differential.py
+}
+
 # Takes Hocuspocus through a scale-out, a deploy, a scale-in and kills. `./check long` runs all recipes.
 step_hocuspocus() {
     needs haproxy recipes

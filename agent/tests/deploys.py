@@ -1,0 +1,169 @@
+"""Deploys, a rollback and a scale-out of real agents, with the mesh's default settings. `./check long` runs them."""
+
+import socket
+import threading
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from itertools import cycle
+
+import pytest
+from agents import HOST, Agent, Service, count
+from devmesh import PATIENCE, DevMesh, wait_for
+from meshkit import v1
+
+SHARDS = 64
+KEYS = [f"room-{number}" for number in range(200)]
+# The default of `rebalance.ramp`, in seconds.
+RAMP = 60
+PING, CLOSE_1012 = b"\x81\x82\0\0\0\0hi", b"\x88\x02\x03\xf4"
+
+
+@pytest.fixture(scope="module")
+def mesh(tmp_path_factory: pytest.TempPathFactory) -> Iterator[DevMesh]:
+    with DevMesh(tmp_path_factory.mktemp("mesh")) as running:
+        yield running
+
+
+def start_all(service: Service, *names: str) -> list[Agent]:
+    pods = [service.launch(name) for name in names]
+    wait_for(lambda: all(pod.is_ready() for pod in pods))
+    return pods
+
+
+def wait_until_even(service: Service, pods: list[Agent]) -> None:
+    """Waits until no fill is left, and checks that each pod has about its number of shards."""
+    began = time.monotonic()
+    history: dict[tuple[int, ...], int] = {}
+
+    def is_even() -> bool:
+        shards = service.shards()
+        owned = Counter(shard.owner for shard in shards if shard.status == v1.Shard.ACTIVE)
+        counts = tuple(owned[pod.name] for pod in pods)
+        history.setdefault(counts, round(time.monotonic() - began))
+        if sum(counts) < SHARDS or min(counts) * len(pods) < 0.65 * SHARDS:
+            return False
+        return not any("being filled" in explain(service, pod) for pod in pods)
+
+    try:
+        wait_for(is_even, 2 * RAMP)
+    finally:
+        print(f"shards by second, until {time.monotonic() - began:.0f}: {history}")
+
+
+def explain(service: Service, pod: Agent) -> str:
+    return service.admin.explain_rebalancer(v1.ExplainRebalancerRequest(peer=pod.name)).summary
+
+
+def start_fleet(service: Service, size: int) -> list[Agent]:
+    service.create(SHARDS)
+    pods = start_all(service, *(f"pod-{number}" for number in range(size)))
+    wait_until_even(service, pods)
+    return pods
+
+
+@contextmanager
+def clients(service: Service, with_sockets: bool) -> Iterator[list[str]]:
+    """Sends requests, none of which may fail. Yields a list that gets the key of each WebSocket that was cut."""
+    proxy, is_over = service.proxy("--key", "path:2"), threading.Event()
+    cuts: list[str] = []
+    counts: Counter[str] = Counter()
+
+    def send_requests() -> None:
+        for key in cycle(KEYS):
+            counts[key] += 1
+            assert count(proxy, key) == counts[key]
+            if is_over.wait(0.03):
+                return
+
+    def chat(key: str) -> None:
+        upgrade = f"GET /socket/{key} HTTP/1.1\r\nHost: h\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\r\n"
+        while not is_over.is_set():
+            with socket.create_connection((HOST, proxy.port), PATIENCE) as stream, stream.makefile("rb") as data:
+                stream.sendall(upgrade.encode())
+                assert b" 101 " in data.readline()
+                while data.readline().strip():
+                    pass
+                while not is_over.wait(2):
+                    stream.sendall(PING)
+                    if (frame := data.read(4)) == CLOSE_1012:
+                        cuts.append(key)
+                        break
+                    assert frame == b"\x81\x02hi"
+
+    with ThreadPoolExecutor(len(KEYS) + 1) as pool:
+        tasks = [pool.submit(send_requests), *(pool.submit(chat, key) for key in KEYS if with_sockets)]
+        try:
+            wait_for(lambda: len(counts) == len(KEYS) or tasks[0].done())
+            yield cuts
+        finally:
+            is_over.set()
+    for task in tasks:
+        task.result()
+
+
+def surge_of_one(service: Service, old: list[Agent]) -> list[Agent]:
+    """A Deployment does not wait for the end of a pod that it stops."""
+    new = []
+    for number, pod in enumerate(old):
+        new.append(service.start(f"new-{number}"))
+        pod.process.terminate()
+    return new
+
+
+def kubernetes_defaults(service: Service, old: list[Agent]) -> list[Agent]:
+    """Five replicas have a surge of two, and one may be unavailable."""
+    old[0].process.terminate()
+    new = start_all(service, "new-0", "new-1", "new-2")
+    for pod in old[1:4]:
+        pod.process.terminate()
+    new += start_all(service, "new-3", "new-4")
+    old[4].process.terminate()
+    return new
+
+
+def stateful_set(service: Service, old: list[Agent]) -> list[Agent]:
+    new = []
+    for number, pod in reversed(list(enumerate(old))):
+        pod.stop()
+        new.append(service.start(f"pod-{number}"))
+    return new
+
+
+# A fifth of the shards must move twice if the first pod stops early, and another fifth if the last one starts late.
+@pytest.mark.parametrize(
+    ("deploy", "fewest", "with_sockets"),
+    [(surge_of_one, 1, False), (surge_of_one, 1, True), (kubernetes_defaults, 1.2, False), (stateful_set, 1.4, False)],
+)
+def test_deploy_makes_few_moves_and_fails_no_request(
+    service: Service, deploy: Callable[[Service, list[Agent]], list[Agent]], fewest: float, with_sockets: bool
+) -> None:
+    old = start_fleet(service, 5)
+    with clients(service, with_sockets) as cuts:
+        before = sum(shard.token.shard_epoch for shard in service.shards())
+        wait_until_even(service, deploy(service, old))
+        moves = sum(shard.token.shard_epoch for shard in service.shards()) - before
+    print(f"{moves} moves, {len(cuts)} reconnects")
+    assert moves <= 1.15 * fewest * SHARDS
+    assert len(cuts) <= 1.15 * fewest * len(KEYS)
+
+
+def test_pods_become_even_after_a_crashing_version_is_rolled_back(service: Service) -> None:
+    healthy, *pods = start_fleet(service, 3)
+    for _ in range(6):
+        for pod in pods:
+            pod.process.kill()
+        pods = start_all(service, "pod-1", "pod-2")
+    with clients(service, with_sockets=False):
+        assert "kept dying" in explain(service, healthy)
+        wait_until_even(service, [healthy, *pods])
+
+
+def test_fourth_pod_gets_its_share_of_shards_with_open_websockets(service: Service) -> None:
+    pods = start_fleet(service, 3)
+    with clients(service, with_sockets=True) as cuts:
+        wait_until_even(service, [*pods, service.start("new")])
+    print(f"{len(cuts)} reconnects")
+    assert len(set(cuts)) == len(cuts) <= len(KEYS) / 3
