@@ -27,6 +27,11 @@ impl Connection {
         Self::new(TcpStream::connect(("127.0.0.1", port))?)
     }
 
+    /// Returns the socket. Bytes that were read ahead are lost.
+    pub fn into_stream(self) -> TcpStream {
+        self.0.into_inner()
+    }
+
     pub fn write(&mut self, text: &str) -> io::Result<()> {
         self.0.get_mut().write_all(text.as_bytes())
     }

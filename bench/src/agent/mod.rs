@@ -1,9 +1,13 @@
 //! The cost of `mesh agent` beside nginx, and the requests that a restart or a crash costs.
 
 mod changes;
-mod cost;
+mod cpu;
+mod grpc;
 mod http;
+mod memory;
+mod nginx;
 pub mod service;
+mod websocket;
 
 use std::{
     fs::{self, File},
@@ -12,6 +16,7 @@ use std::{
     time::Duration,
 };
 
+use clap::ValueEnum;
 use harness::{Mesh, Running, wait_until};
 
 use crate::{Result, report::Report};
@@ -20,17 +25,39 @@ const PATIENCE: Duration = Duration::from_secs(60);
 const LARGE_BYTES: u64 = 1 << 30;
 const SHARDS: usize = 60;
 
-/// The sizes of the measurements.
-#[derive(Debug, Clone, Copy, clap::Args)]
+/// A group of measurements.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+enum Part {
+    /// CPU time of HTTP/1.1 requests.
+    Http,
+    /// CPU time of gRPC calls.
+    Grpc,
+    /// CPU time of WebSocket messages.
+    Websocket,
+    /// Memory with 10,000 open WebSockets.
+    Sockets,
+    /// Memory at rest, with large bodies and with held requests.
+    Memory,
+    /// Requests during restarts and scaling.
+    Restarts,
+    /// Recovery from kills of a service.
+    Kills,
+}
+
+/// The measurements and their sizes.
+#[derive(Debug, Clone, clap::Args)]
 pub struct Options {
-    /// Measurements of each proxy's CPU time, of 3 s each.
+    /// The parts to run [default: all].
+    #[arg(long, value_delimiter = ',')]
+    parts: Vec<Part>,
+    /// Measurements of each CPU time, of 1 s each. The agent and nginx take turns, and the median ratio counts.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=100))]
     rounds: u16,
-    /// Restarts of an agent under load. 0 leaves them out.
-    #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u16).range(0..=100))]
+    /// Restarts of an agent under load.
+    #[arg(long, default_value_t = 6, value_parser = clap::value_parser!(u16).range(1..=100))]
     restarts: u16,
-    /// Kills of a service. 0 leaves them out.
-    #[arg(long, default_value_t = 11, value_parser = clap::value_parser!(u16).range(0..=1_000))]
+    /// Kills of a service.
+    #[arg(long, default_value_t = 11, value_parser = clap::value_parser!(u16).range(1..=1_000))]
     kills: u16,
 }
 
@@ -39,19 +66,28 @@ pub struct Options {
 /// # Errors
 /// nginx is missing, or a mesh or an agent does not start.
 pub fn run(options: &Options, progress: impl Fn(&str)) -> Result<Report> {
+    crate::usage::raise_file_limit()?;
     let (mesh, mut report) = (Mesh::start(harness::Options::default())?, Report::default());
     // Each new agent has to get its share before the next one stops.
     mesh.mesh("config set rebalance.ramp=0s --yes".split(' ')).ok()?;
-    progress("measuring CPU and memory");
-    cost::measure(&Service::create(&mesh, "cost")?, options.rounds, &mut report)?;
-    cost::measure_held(&Service::create(&mesh, "held")?, &mut report)?;
-    if options.restarts > 0 {
-        progress("restarting agents");
-        changes::restart(&Service::create(&mesh, "restarts")?, options.restarts, &mut report)?;
-    }
-    if options.kills > 0 {
-        progress("killing services");
-        changes::kill(&Service::create(&mesh, "kills")?, options.kills, &mut report)?;
+    report.note("version of nginx", nginx::Nginx::version()?);
+    let service = |name| Service::create(&mesh, name);
+    let is_chosen = |part: &&Part| options.parts.is_empty() || options.parts.contains(part);
+    for part in Part::value_variants().iter().filter(is_chosen) {
+        progress(&format!("measuring {part:?}").to_lowercase());
+        let report = &mut report;
+        match part {
+            Part::Http => cpu::measure(&service("http")?, &cpu::HTTP, options.rounds, report)?,
+            Part::Grpc => cpu::measure(&service("grpc")?, &cpu::GRPC, options.rounds, report)?,
+            Part::Websocket => cpu::measure(&service("websocket")?, &cpu::WEBSOCKET, options.rounds, report)?,
+            Part::Sockets => memory::measure_sockets(&[service("sockets-a")?, service("sockets-b")?], report)?,
+            Part::Memory => {
+                memory::measure(&service("memory")?, report)?;
+                memory::measure_held(&service("held")?, report)?;
+            }
+            Part::Restarts => changes::restart(&service("restarts")?, options.restarts, report)?,
+            Part::Kills => changes::kill(&service("kills")?, options.kills, report)?,
+        }
     }
     Ok(report)
 }
@@ -90,6 +126,13 @@ impl<'a> Service<'a> {
         self.start(&flags, upstream)
     }
 
+    /// Starts the first agent, and waits until it serves keys.
+    fn start_owner(&self) -> Result<Agent> {
+        let agent = self.start_agent()?;
+        wait_until(PATIENCE, "owners", || http::get(agent.port, "/id/key").is_ok())?;
+        Ok(agent)
+    }
+
     /// Runs `mesh` with a subcommand and its flags, until it is ready. With the `upstream` 0, it has no service.
     fn start(&self, flags: &str, upstream: u16) -> Result<Agent> {
         let (port, admin, programs) = (free_port()?, free_port()?, self.mesh.programs());
@@ -101,7 +144,7 @@ impl<'a> Service<'a> {
             .env("MESH_RUN_DIR", self.folder.join("run"))
             .stderr(File::create(self.folder.join(format!("{port}.log")))?);
         if upstream != 0 {
-            command.arg("--").arg(programs.path("meshkit-bench"));
+            command.arg("--").arg(std::env::current_exe()?);
             command.args(["agent-service", &upstream.to_string()]).arg(&self.folder);
         }
         let process = Running::start(command)?;

@@ -1,10 +1,19 @@
 //! The service behind the agents. It knows nothing of the mesh.
 //!
 //! `/count/KEY` adds one to a number in a file, `/large/KEY` returns 1 GiB, and any other path returns the process id.
+//! It also echoes gRPC calls, and WebSocket messages at `/socket/KEY`.
 
-use std::{fs, io, net::TcpListener, path::PathBuf, sync::Mutex, thread};
+use std::{
+    fs, io,
+    net::{TcpListener, TcpStream},
+    path::PathBuf,
+    sync::Mutex,
+    thread,
+};
 
-use super::{LARGE_BYTES, http::Connection};
+use tokio::runtime::Builder;
+
+use super::{LARGE_BYTES, grpc, http::Connection, websocket};
 use crate::Result;
 
 /// The service's port and its store.
@@ -20,15 +29,28 @@ pub struct Options {
 /// The port is taken.
 pub fn run(options: &Options) -> Result<()> {
     let (listener, counting) = (TcpListener::bind(("127.0.0.1", options.port))?, &Mutex::new(()));
+    let runtime = &Builder::new_multi_thread().worker_threads(1).enable_all().build()?;
     thread::scope(|scope| {
         for stream in listener.incoming().flatten() {
-            scope.spawn(move || serve(Connection::new(stream)?, options, counting));
+            scope.spawn(move || {
+                let _context = runtime.enter();
+                serve(stream, options, counting)
+            });
         }
     });
     Ok(())
 }
 
-fn serve(mut connection: Connection, options: &Options, counting: &Mutex<()>) -> io::Result<()> {
+/// Serves HTTP/1.1 on this thread, and leaves the other protocols to the runtime.
+fn serve(stream: TcpStream, options: &Options, counting: &Mutex<()>) -> io::Result<()> {
+    let mut start = [0; 3];
+    stream.peek(&mut start)?;
+    let mut connection = Connection::new(stream)?;
+    // HTTP/2 begins with these bytes.
+    if &start == b"PRI" {
+        tokio::spawn(grpc::serve(into_async(connection)?));
+        return Ok(());
+    }
     let pid = std::process::id().to_string();
     let head_of =
         |length: u64| format!("HTTP/1.1 200 OK\r\nContent-Type: text/plain\r\nContent-Length: {length}\r\n\r\n");
@@ -36,6 +58,10 @@ fn serve(mut connection: Connection, options: &Options, counting: &Mutex<()>) ->
     loop {
         let head = connection.read_head()?;
         connection.read_body(&head)?;
+        if head.subject.starts_with("/socket/") {
+            tokio::spawn(websocket::serve(into_async(connection)?));
+            return Ok(());
+        }
         if let Some(key) = head.subject.strip_prefix("/count/") {
             // Only this process's threads take turns, so two owners would lose updates.
             let (_turn, file) = (counting.lock(), options.store.join(key));
@@ -48,4 +74,10 @@ fn serve(mut connection: Connection, options: &Options, counting: &Mutex<()>) ->
             connection.write(&reply)?;
         }
     }
+}
+
+fn into_async(connection: Connection) -> io::Result<tokio::net::TcpStream> {
+    let stream = connection.into_stream();
+    stream.set_nonblocking(true)?;
+    tokio::net::TcpStream::from_std(stream)
 }
