@@ -4,8 +4,6 @@ use std::fs;
 
 use harness::root;
 
-pub const METRICS_PAGE: &str = "docs/reference/metrics.md";
-
 /// Reads a file, by its path from the repository's root.
 pub fn read(path: &str) -> String {
     fs::read_to_string(root().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))

@@ -7,7 +7,7 @@ mod error_pages;
 mod generated_clients;
 mod golden;
 mod grafana;
-mod metric_help;
+mod metric_events;
 mod metrics;
 mod openapi;
 mod prometheus;

@@ -1,0 +1,82 @@
+//! Causes the events after which the remaining metrics are exported.
+
+use harness::{
+    Mesh, RegionOptions, Regions, SOON,
+    api::{
+        clients::{address, caller, tls, wait},
+        metrics::metrics_of,
+        nodes::leader,
+        watchers::{Form, Watcher},
+        wire::Wire,
+    },
+    fleet::Fleet,
+    sickness::{Fsync, SickDisks},
+    wait_for,
+};
+use serde_json::json;
+
+use crate::services::agents::{Service, try_send};
+
+/// Scrapes the leader, once it has a sample of this metric.
+pub fn scrape_with(mesh: &Mesh, metric: &str) -> String {
+    let has_sample = |text: &String| text.lines().any(|line| line.starts_with(metric));
+    wait_for(SOON, metric, || Some(metrics_of(mesh, leader(mesh))).filter(has_sample)).unwrap()
+}
+
+/// Returns scrapes of a leader whose clients and peers come and go.
+pub fn of_a_cluster(mesh: &Mesh) -> String {
+    let node = leader(mesh);
+    let _idle = wait(tls(mesh).connect(&address(mesh, node).to_string(), b"h2")).unwrap();
+    let watcher = Watcher::stays(mesh, node, Form::Grpc);
+    let fleet = Fleet::start(mesh, 4, 8, &[]);
+    for command in ["peers drain peer-0001 --yes --wait", "backup save metrics.backup"] {
+        mesh.mesh_at(node, command.split(' ')).unwrap().ok().unwrap();
+    }
+    let reader = caller(mesh, node, Wire::Grpc, "admin").with("mesh-transport-downgrade", "timeout");
+    reader.call("ListShards", json!({ "namespace": "demo" })).ok();
+    // The silence of all peers raises an alarm.
+    drop((watcher, fleet));
+    let late = [
+        "meshkit_alarm",
+        "meshkit_finding",
+        "meshkit_api_connections_cut",
+        "meshkit_api_watch_ends",
+        "meshkit_disk_full_in_seconds",
+    ];
+    late.map(|metric| scrape_with(mesh, metric)).concat()
+}
+
+/// Returns a scrape of a proxy, which has the metrics of an agent.
+pub fn of_an_agent(mesh: &Mesh) -> String {
+    let proxy = Service::create(mesh, "web", "--shards 1").proxy("");
+    String::from_utf8(try_send("GET", &proxy.admin, "/metrics").unwrap()).unwrap()
+}
+
+/// Returns scrapes of two regions before, during and after a planned failover.
+pub fn of_regions() -> String {
+    let folder = tempfile::tempdir().unwrap();
+    let disks = SickDisks::make(folder.path()).unwrap();
+    let environment = disks
+        .environment()
+        .map(|(name, value)| (name.to_owned(), value.to_str().unwrap().to_owned()));
+    let options = RegionOptions {
+        environment: environment.into(),
+        ..RegionOptions::default()
+    };
+    let regions = Regions::start(options).unwrap();
+    let (active, passive) = (regions.region(0), regions.region(1));
+    let mut text = scrape_with(active, "meshkit_replication_lease_seconds");
+    text += &scrape_with(passive, "meshkit_replication_staleness_seconds");
+    // The failover runs for as long as the successor cannot store the last write.
+    let (admin, successor) = (caller(active, leader(active), Wire::H2, "admin"), regions.id(1));
+    disks.set(regions.nodes(1)[0].pid, Fsync::Hangs).unwrap();
+    admin
+        .call(
+            "PromoteCluster",
+            json!({ "id": successor, "confirm": successor, "reason": "metrics" }),
+        )
+        .ok();
+    text += &scrape_with(active, "meshkit_failover_started");
+    disks.set(regions.nodes(1)[0].pid, Fsync::Works).unwrap();
+    text + &scrape_with(active, "meshkit_failover_ended")
+}
