@@ -12,7 +12,7 @@ use std::{
 
 use bytes::Bytes;
 use harness::{
-    Mesh,
+    Mesh, Options,
     api::{
         audit::audit,
         clients::{caller, tls},
@@ -22,13 +22,15 @@ use harness::{
         wire::{Caller, Tls, Wire},
     },
     on_one_mesh,
-    presets::stable_leader,
+    presets::stable_leader_with,
 };
 use proto::v1::audit_record::Outcome;
 use serde_json::{Value, json};
 
+use super::SUSPECT_AFTER;
+
 on_one_mesh! {
-    stable_leader;
+    patient_handshakes;
     malformed_fields_are_named,
     malformed_ids_are_refused,
     unknown_fields_and_broken_json_are_refused,
@@ -41,6 +43,11 @@ on_one_mesh! {
     forwarding_header_is_accepted_only_from_nodes,
     forwarding_header_may_have_unknown_fields,
     misbehaving_connections_do_not_disturb_other_clients,
+}
+
+/// A silent connection outlasts any request, so a request that waits behind one fails.
+fn patient_handshakes() -> Options {
+    stable_leader_with(&[("MESHKIT_TLS__HANDSHAKE_TIMEOUT_MS", "60000")])
 }
 
 /// Registers a peer as `admin2`.
@@ -581,7 +588,7 @@ fn misbehaving_connections_do_not_disturb_other_clients(mesh: &Mesh) {
                 at.call("PatchPeer", json!({ "id": id, "labels": { "n": n.to_string() } }))
                     .ok();
                 assert!(
-                    start.elapsed() < Duration::from_secs(5),
+                    start.elapsed() < SUSPECT_AFTER,
                     "served after {:?} only",
                     start.elapsed()
                 );
@@ -597,7 +604,7 @@ fn misbehaving_connections_do_not_disturb_other_clients(mesh: &Mesh) {
         (&last.json["labels"]["n"], &last.json["version"]),
         (&json!("59"), &json!(61))
     );
-    // The server closes silent connections.
+    // Late garbage changes nothing either.
     for stream in &mut silent {
         let _ = stream.write_all(b"too late");
     }

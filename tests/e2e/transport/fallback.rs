@@ -29,8 +29,11 @@ use rustix::process::Signal;
 use super::{tcp_relay::TcpOnly, udp_relay::UdpOnly};
 use crate::services::serving::Serving;
 
-/// Just under the 4 s that an attempt waits for a response that never comes.
-const AT_ONCE: Duration = Duration::from_millis(3_800);
+/// The SDK's default: an attempt waits this long for a response that never comes.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(4);
+const AT_ONCE: Duration = ATTEMPT_TIMEOUT.saturating_sub(Duration::from_millis(200));
+/// The SDK waits this long for HTTP/3 only if TCP has failed.
+const H3_ONLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 on_one_mesh! {
     stable_leader;
@@ -99,9 +102,7 @@ fn blocked_udp_costs_little_and_is_reported(mesh: &Mesh) {
     let before = downgrades(mesh, node, "timeout");
     let client = way.client(mesh);
     let get = || wait(client.get_peer(GetPeerRequest { id: id.clone() })).unwrap();
-    let begun = Instant::now();
     let first = get();
-    let paid = begun.elapsed();
     assert_eq!(
         (first.meta.transport, first.meta.downgrade),
         ("h2", Some(Downgrade::Timeout))
@@ -124,10 +125,8 @@ fn blocked_udp_costs_little_and_is_reported(mesh: &Mesh) {
         })
         .min()
         .unwrap();
-    assert!(
-        cheapest <= Duration::from_millis(300),
-        "{cheapest:?}, and {paid:?} in the SDK"
-    );
+    // `blocked_udp_costs_only_the_http3_timeout` in the SDK has the exact cost, in simulated time.
+    assert!(cheapest < H3_ONLY_TIMEOUT / 2, "{cheapest:?}");
     assert!(downgrades(mesh, node, "timeout") >= before + 11);
     let status = mesh_at(mesh, &way.at, "auto", &["status", "-o", "wide"]).ok().unwrap();
     let why = "h2, because HTTP/3 is unavailable: no response over UDP";

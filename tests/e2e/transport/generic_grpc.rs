@@ -200,6 +200,8 @@ fn responses_have_a_date(mesh: &Mesh) {
 const SLOTS: usize = 8;
 /// The limit on anonymous connections per address.
 const CONNECTIONS: usize = 24;
+/// The default of `api.request_timeout_default_ms`. An anonymous request must lose its slot sooner.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[test]
 fn anonymous_probes_cannot_exhaust_a_node() {
@@ -257,12 +259,8 @@ fn stalled_requests_release_their_slots(mesh: &Mesh) {
             assert_eq!(probe.get(page).status, 200, "{page}");
         }
         ["/openapi.json", "/readyz?role=active"].iter().all(|page| {
-            let asked = Instant::now();
+            // A request that waited for a slot would get one, so a refusal shows that it did not wait.
             let answer = probe.get(page);
-            assert!(
-                asked.elapsed() < Duration::from_secs(5),
-                "{page}: it is not answered at once"
-            );
             match answer.status {
                 200 => false,
                 429 => {
@@ -277,7 +275,7 @@ fn stalled_requests_release_their_slots(mesh: &Mesh) {
     // Authenticated clients have separate slots.
     register(mesh, &unique("while-dawdling"));
     // The slots are freed although the requests are still stalled.
-    let free = wait_until(Duration::from_secs(8), "places to be given back", || {
+    let free = wait_until(REQUEST_TIMEOUT * 4 / 5, "places to be given back", || {
         probe.get("/openapi.json").status == 200
     });
     free.unwrap_or_else(|error| panic!("{error}; they are held since {:?}", started.elapsed()));

@@ -24,15 +24,14 @@ use harness::{
     },
     on_one_mesh,
     operator::restarts::stop_node,
-    presets::stable_leader,
+    presets::{stable_leader, start_with_slow_drains},
     wait_until,
 };
 use http::Request;
 use http_body_util::{BodyExt as _, Empty};
 use serde_json::json;
-use tokio::task::JoinHandle;
 
-use super::udp_relay::UdpOnly;
+use super::{SUSPECT_AFTER, udp_relay::UdpOnly};
 
 /// Limits that are low enough for a test to exceed.
 const HANDSHAKES: usize = 8;
@@ -47,7 +46,6 @@ on_one_mesh! {
     responses_equal_those_of_http2,
     http3_is_announced_over_tcp_and_falling_back_is_counted,
     forwarded_requests_keep_their_transport,
-    abandoned_requests_are_cancelled_at_once,
     garbage_on_the_port_costs_little,
     unfinished_handshakes_release_their_slot_quickly,
     streams_are_bounded,
@@ -107,10 +105,7 @@ fn others_are_served(mesh: &Mesh, node: u64) {
             .call("ListPeers", json!({ "limit": 1 }))
             .ok();
         let took = start.elapsed();
-        assert!(
-            took < Duration::from_secs(5),
-            "served after {took:?} only, over {wire:?}"
-        );
+        assert!(took < SUSPECT_AFTER, "served after {took:?} only, over {wire:?}");
     }
 }
 
@@ -278,7 +273,11 @@ fn forwarded_requests_keep_their_transport(mesh: &Mesh) {
     assert_eq!(redirected.status, 307, "{redirected:?}");
 }
 
-fn abandoned_requests_are_cancelled_at_once(mesh: &Mesh) {
+#[test]
+fn abandoned_requests_are_cancelled_at_once() {
+    const POLL_TIMEOUT: Duration = Duration::from_secs(30);
+    // The end of the drain would end the polls too.
+    let mesh = &start_with_slow_drains();
     let node = leader(mesh);
     let id = unique("left");
     let at = caller(mesh, node, Wire::H2, "admin");
@@ -288,7 +287,7 @@ fn abandoned_requests_are_cancelled_at_once(mesh: &Mesh) {
     let operation = operations.json["items"][0].clone();
     let version = operation["version"].as_u64().unwrap() + 1_000;
     let path = format!(
-        "/meshkit/operations/{}?waitVersion={version}&timeout=30s",
+        "/meshkit/operations/{}?waitVersion={version}&timeout={POLL_TIMEOUT:?}",
         operation["id"].as_str().unwrap()
     );
     let in_flight = || counted(mesh, node, &["meshkit_api_requests_in_flight "]);
@@ -301,21 +300,11 @@ fn abandoned_requests_are_cancelled_at_once(mesh: &Mesh) {
             runtime().spawn(async move { client.send(request).await.map(drop) })
         })
         .collect();
-    let begun = wait_until(SOON, "the polls to begin", || in_flight() == 6);
-    // A finished operation returns at once, so there is no poll to abandon.
-    if begun.is_err() {
-        assert!(
-            polls.iter().all(JoinHandle::is_finished),
-            "polls are neither under way nor answered"
-        );
-        return;
-    }
-    let left = Instant::now();
+    wait_until(SOON, "the polls to begin", || in_flight() == 6).unwrap();
     for poll in &polls {
         poll.abort();
     }
-    wait_until(Duration::from_secs(5), "the polls to be forgotten", || in_flight() == 1).unwrap();
-    assert!(left.elapsed() < Duration::from_secs(5));
+    wait_until(POLL_TIMEOUT / 6, "the polls to be forgotten", || in_flight() == 1).unwrap();
     // The connection still works.
     runtime().block_on(async {
         let answer = soon(client.send(get(mesh, "read", "/meshkit/peers?limit=1")))

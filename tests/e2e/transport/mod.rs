@@ -13,3 +13,6 @@ mod tcp_relay;
 mod traces;
 mod udp_relay;
 mod verbs;
+
+/// The default of `presence.suspect_after`. A flood that held up a client for so long would make healthy peers suspect.
+const SUSPECT_AFTER: std::time::Duration = std::time::Duration::from_secs(5);

@@ -28,6 +28,8 @@ use tokio::{
 };
 use tokio_rustls::client::TlsStream;
 
+use super::SUSPECT_AFTER;
+
 /// Limits that are low enough for a test to exceed.
 const STREAMS: u32 = 16;
 const HEADER_BYTES: u64 = 8_192;
@@ -37,8 +39,6 @@ const HURRY_MS: u64 = 1_500;
 const GROWN_MAX: u64 = 64 * 1024 * 1024;
 /// Duration of a flood.
 const FLOOD: Duration = Duration::from_secs(2);
-/// Maximum latency for other clients during a flood.
-const SERVED_WITHIN: Duration = Duration::from_secs(5);
 /// Number of concurrent flooding clients.
 const FLOODERS: usize = 4;
 
@@ -166,7 +166,7 @@ fn meanwhile_others_are_served(mesh: &Mesh, node: u64, what: &str, flood: impl F
                     reader.call("ListPeers", json!({ "limit": 1 })).ok();
                     let took = start.elapsed();
                     assert!(
-                        took < SERVED_WITHIN,
+                        took < SUSPECT_AFTER,
                         "{what}: served after {took:?} only, over {wire:?}"
                     );
                 }

@@ -30,7 +30,10 @@ use hyper::{
 };
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message;
-use tokio::{net::TcpListener, task::JoinHandle};
+use tokio::{net::TcpListener, sync::RwLock};
+
+/// A node waits this long for the collector's response.
+const EXPORT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The fields of `opentelemetry.proto.collector.trace.v1.ExportTraceServiceRequest` that the test reads.
 #[derive(Clone, PartialEq, Message)]
@@ -96,7 +99,8 @@ struct CollectedSpan {
 struct Collector {
     endpoint: String,
     seen: Arc<Mutex<Vec<CollectedSpan>>>,
-    serving: JoinHandle<()>,
+    /// The collector does not respond while this is locked.
+    gate: Arc<RwLock<()>>,
 }
 
 impl Collector {
@@ -104,23 +108,20 @@ impl Collector {
         let listener = runtime().block_on(TcpListener::bind("127.0.0.1:0")).unwrap();
         let endpoint = format!("http://{}", listener.local_addr().unwrap());
         let seen = Arc::new(Mutex::new(Vec::new()));
-        let into = Arc::clone(&seen);
-        let serving = runtime().spawn(async move {
+        let gate = Arc::new(RwLock::new(()));
+        let shared = (Arc::clone(&seen), Arc::clone(&gate));
+        runtime().spawn(async move {
             while let Ok((stream, _)) = listener.accept().await {
-                let into = Arc::clone(&into);
+                let (into, gate) = shared.clone();
                 tokio::spawn(async move {
-                    let service = service_fn(move |request| take(request, Arc::clone(&into)));
+                    let service = service_fn(move |request| take(request, Arc::clone(&into), Arc::clone(&gate)));
                     let http = hyper::server::conn::http2::Builder::new(TokioExecutor::new());
                     // Connection errors do not matter here.
                     http.serve_connection(TokioIo::new(stream), service).await.ok();
                 });
             }
         });
-        Self {
-            endpoint,
-            seen,
-            serving,
-        }
+        Self { endpoint, seen, gate }
     }
 
     fn spans(&self) -> Vec<CollectedSpan> {
@@ -159,6 +160,7 @@ impl hyper::body::Body for Body {
 async fn take(
     request: Request<Incoming>,
     into: Arc<Mutex<Vec<CollectedSpan>>>,
+    gate: Arc<RwLock<()>>,
 ) -> Result<Response<Body>, hyper::Error> {
     assert_eq!(
         request.uri().path(),
@@ -179,6 +181,7 @@ async fn take(
         let spans = spans.map(|span| CollectedSpan { by: by.clone(), span });
         into.lock().unwrap().extend(spans);
     }
+    drop(gate.read().await);
     let mut trailers = HeaderMap::new();
     trailers.insert("grpc-status", HeaderValue::from_static("0"));
     let frames = [Frame::data(Bytes::from_static(&[0; 5])), Frame::trailers(trailers)];
@@ -249,16 +252,20 @@ fn a_command_is_one_trace_down_to_where_it_is_applied() {
     at.headers.insert("traceparent", HeaderValue::from_static(unwanted));
     at.call("RegisterPeer", registration(&unique("untraced"))).ok();
 
-    // An unreachable collector does not delay requests.
-    collector.serving.abort();
+    // A collector that hangs does not delay requests. Otherwise each of these would wait for the export's timeout.
+    let hanging = collector.gate.blocking_write();
+    let wanted = "00-2af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-01";
+    at.headers.insert("traceparent", HeaderValue::from_static(wanted));
+    at.get("/meshkit/peers").ok();
+    collector.trace(|seen| seen.span.trace.starts_with(&[0x2a, 0xf7, 0x65]), |_| true);
     let started = std::time::Instant::now();
-    at.headers.remove("traceparent");
     for _ in 0..50 {
         at.get("/meshkit/peers").ok();
     }
     at.call("RegisterPeer", registration(&unique("without-a-collector")))
         .ok();
-    assert!(started.elapsed() < Duration::from_secs(20));
+    assert!(started.elapsed() < 4 * EXPORT_TIMEOUT);
+    drop(hanging);
     let kept = collector.spans();
     assert!(
         !kept

@@ -803,14 +803,14 @@ fn a_long_poll_ends_with_the_operation(mesh: &Mesh) {
         }
     });
     // The operation has ended, so the poll returns at once.
-    let start = std::time::Instant::now();
+    let (start, poll_timeout) = (std::time::Instant::now(), Duration::from_secs(20));
     let at = caller(mesh, follower(mesh), Wire::H2, "read");
     at.call(
         "GetOperation",
-        json!({ "id": operation, "waitVersion": 99, "timeout": "20s" }),
+        json!({ "id": operation, "waitVersion": 99, "timeout": format!("{poll_timeout:?}") }),
     )
     .ok();
-    assert!(start.elapsed() < Duration::from_secs(5));
+    assert!(start.elapsed() < poll_timeout / 4);
     at.call(
         "GetOperation",
         json!({ "id": operation, "timeout": "61s", "waitVersion": 1 }),
