@@ -33,8 +33,6 @@ const DEATH_WITHIN: u64 = 60;
 const LEASES_OVER: Duration = Duration::from_secs(11);
 /// Maximum time that a dead peer's shards are unserved: twice the time until it has certainly stopped.
 const UNSERVED_MAX: Duration = Duration::from_secs(36);
-/// Time limit for draining 100 shards with the default limits.
-const DRAIN_MAX: Duration = Duration::from_secs(30);
 /// The time in which a returned peer gets its share without a ramp, on a busy machine.
 const FILLED_WITHIN: Duration = Duration::from_secs(60);
 
@@ -98,8 +96,9 @@ fn drain_within(mesh: &Mesh, peer: &str, timeout: &str) -> Duration {
     began.elapsed()
 }
 
+/// `chaos/src/scenarios/cluster/speed_tests.rs` limits its duration, in simulated time.
 #[test]
-fn a_drain_of_a_hundred_shards_moves_each_and_takes_less_than_30_s() {
+fn a_drain_of_a_hundred_shards_moves_each() {
     let mesh = Mesh::start(drains_take(Duration::from_millis(500))).unwrap();
     let mut fleet = Fleet::start(&mesh, 3, 300, &[]);
     let before = owned_by(&mesh, "peer-0001");
@@ -130,10 +129,6 @@ fn a_drain_of_a_hundred_shards_moves_each_and_takes_less_than_30_s() {
     fleet.served(20);
     let report = fleet.ends_well();
     assert!(report["handed_over"].as_u64().unwrap() >= before as u64, "{report}");
-    assert!(
-        took < DRAIN_MAX * u32::try_from(before).unwrap() / 100,
-        "{before} shards took {took:?}"
-    );
 }
 
 /// Drains a peer while a second peer misbehaves as `order` specifies. All shards must move to the third, within a

@@ -117,25 +117,17 @@ fn watchers_have_no_gap_after_their_node_installs_a_snapshot() {
     mesh.stop().unwrap();
 }
 
-/// Measures the latency from a commit at one node to a watcher at another, on an idle mesh.
+/// `chaos/src/scenarios/cluster/speed_tests.rs` limits the delay, in simulated time.
 #[test]
-fn changes_reach_watchers_of_other_nodes_at_once() {
+fn each_change_reaches_a_watcher_at_a_follower_without_a_further_write() {
     let mesh = Mesh::start(Options::default()).unwrap();
     let node = follower(&mesh);
     let watcher = Watcher::stays(&mesh, node, Form::Grpc);
-    let (mut took, mut revision) = (Vec::new(), 0);
+    let mut revision = 0;
     for _ in 0..40 {
-        revision = register(&mesh, &unique("timed")).changed_revision;
-        let committed = std::time::Instant::now();
+        revision = register(&mesh, &unique("watched")).changed_revision;
         wait_until(SOON, "the watcher", || watcher.reached() >= revision).unwrap();
-        took.push(committed.elapsed());
     }
-    took.sort_unstable();
-    eprintln!(
-        "from the answer to the watcher: median {:?}, worst {:?}",
-        took[20], took[39]
-    );
-    assert!(took[20] < Duration::from_secs(2), "{took:?}");
     watcher.check(&History::read(&mesh), revision);
     mesh.stop().unwrap();
 }

@@ -19,6 +19,8 @@ mod sdk;
 mod session;
 mod single;
 #[cfg(test)]
+mod speed_tests;
+#[cfg(test)]
 mod tests;
 pub(super) mod topology;
 mod workload;
