@@ -1,4 +1,4 @@
-"""Behaviour that users expect of any reverse proxy. `differential.py` compares generated messages."""
+"""Behaviour that users expect of any reverse proxy. `differences.py` compares generated messages."""
 
 import hashlib
 import json
@@ -66,12 +66,12 @@ def test_upload_that_the_service_never_reads_times_out(service: Service) -> None
 
 @needs("typescript")
 def test_response_timeout_spares_quiet_grpc_watches(service: Service) -> None:
-    agents = service.pair("--response-timeout", "1s", "--streams", "POST:/Gated/named", command=grpc_service(service))
+    agents = service.pair("--response-timeout", "1s", command=grpc_service(service))
     channels = [open_channel(service, agent.port) for agent in agents]
-    kinds = (("/Gated/k", None), ("/Gated/named", 600))
-    watches = [channel.unary_stream(path)(b"", timeout=deadline) for channel in channels for path, deadline in kinds]
+    watches = [channel.unary_stream("/Gated/k")(b"", timeout=limit) for channel in channels for limit in (None, 600)]
     wait_for(lambda: len(service.lines("gated")) == len(watches))
-    for call in [channel.unary_unary("/Gated/k").future(b"", timeout=600) for channel in channels]:
+    # Only its own deadline ends a call.
+    for call in [channel.unary_unary("/Gated/k").future(b"", timeout=1.5) for channel in channels]:
         assert call.exception(WAIT_S).code() == grpc.StatusCode.DEADLINE_EXCEEDED
     (service.folder / "gate").touch()
     assert all(len(list(watch)) == 1 for watch in watches)

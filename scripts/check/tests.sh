@@ -93,7 +93,7 @@ step_gateways() {
 # Compares generated requests on their way through nginx and through agents.
 step_differences() {
     needs nginx typescript
-    pytest_in agent/tests/differential.py
+    pytest_in agent/tests/differences.py
 }
 
 # Takes Hocuspocus through a scale-out, a deploy, a scale-in and kills. `./check long` runs all recipes.
