@@ -1,6 +1,7 @@
 """The service that test_asgi.py runs under real servers: counters with a write-through cache, and files as a store."""
 
 import asyncio
+import hashlib
 import os
 from collections import defaultdict
 from collections.abc import AsyncIterator
@@ -9,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 from fastapi import FastAPI, Request, Response
+from fastapi.responses import StreamingResponse
 
 from meshkit import Shard, Source, StopReason, Token
 from meshkit.asgi import Middleware
@@ -55,6 +57,28 @@ async def count(key: str, request: Request) -> dict[str, int]:
 async def inspect(request: Request) -> dict[str, Any]:
     target = request.scope["raw_path"] + b"?" + request.scope["query_string"]
     return {"target": target, "headers": request.headers.items(), "pid": os.getpid()}
+
+
+@api.api_route("/digest/{key}", methods=["GET", "POST"])
+async def digest(request: Request) -> dict[str, Any]:
+    found = hashlib.sha256()
+    async for chunk in request.stream():
+        found.update(chunk)
+    return {"sha256": found.hexdigest(), "url": str(request.url), "client": request.client, "pid": os.getpid()}
+
+
+@api.get("/zeros/{key}")
+async def zeros() -> StreamingResponse:
+    async def chunks() -> AsyncIterator[bytes]:
+        while True:
+            yield await asyncio.sleep(0, bytes(1 << 16))
+
+    return StreamingResponse(chunks())
+
+
+@api.options("/")
+async def preflight() -> int:
+    return os.getpid()
 
 
 @api.put("/block/{key}")

@@ -5,7 +5,7 @@ import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
-from asgi_app import STORE, block, inspect, note
+from asgi_app import STORE, block, digest, inspect, note, preflight
 from fastapi import FastAPI, Request
 from fastapi.responses import StreamingResponse
 
@@ -29,6 +29,8 @@ async def lifespan(_: FastAPI) -> AsyncIterator[None]:
 api = FastAPI(lifespan=lifespan)
 api.get("/inspect/{key}")(inspect)
 api.put("/block/{key}")(block)
+api.post("/digest/{key}")(digest)
+api.options("/")(preflight)
 
 
 @api.post("/count/{key}")

@@ -86,7 +86,7 @@ class Service:
         (folder / "events").touch()
 
     def start(self, command: str, app: str = "asgi_app:app", **env: str) -> Server:
-        paths = [str(self.folder), str(Path(__file__).parent), *sys.path]
+        paths = [*filter(None, [env.get("PYTHONPATH")]), str(self.folder), str(Path(__file__).parent), *sys.path]
         env |= {"MESH_CONTEXT": str(self.mesh.context), "SERVICE": self.name, "STORE": str(self.folder)}
         env = os.environ | env | {"PYTHONPATH": os.pathsep.join(paths)}
         log = self.folder / f"{os.urandom(4).hex()}.log"
@@ -184,6 +184,7 @@ def test_rolling_restart_under_load_fails_no_request_and_loses_no_update(
     remaining = len(leaving)
     for index, command in enumerate(commands):
         replacement, address = service.start(command).address(), entries[index]
+        wait_for(lambda: call(replacement, "GET /readyz").status == 200)  # noqa: B023 - used at once
         remaining -= old[index].workers
         old[index].process.terminate()
         wait_for(lambda: len(leaving & service.peers().keys()) == remaining)  # noqa: B023 - used at once

@@ -11,8 +11,9 @@ from unittest.mock import AsyncMock
 
 import pytest
 from fake_wire import KEY, STOPPING, FakeWire, outgoing, owned, ranged
-from fastapi import BackgroundTasks, FastAPI, Header
+from fastapi import BackgroundTasks, FastAPI, Header, Request
 from fastapi.responses import StreamingResponse
+from test_asgi_limits import call as first_message
 from test_asgi_limits import scope_of, stall, started, wrap
 from test_member_lifecycle import HANGS, Recorder, clock, virtual
 
@@ -31,7 +32,7 @@ def wire(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeWire]:
     monkeypatch.setattr("meshkit._member.member.ClientWire", lambda *_: fake)
     monkeypatch.setattr("meshkit._router.AsyncRouter.connect", AsyncMock(return_value=nullcontext(router)))
     monkeypatch.setattr("meshkit.asgi._listener.PeerListener.serve", lambda *_: nullcontext(("127.0.0.1", 1)))
-    for module in ("_middleware", "_stop"):
+    for module in ("_relay", "_stop"):
         monkeypatch.setattr(f"meshkit.asgi.{module}.monotonic", lambda: clock().time())
     previous = signal.getsignal(signal.SIGTERM)
     yield fake
@@ -70,6 +71,19 @@ class Worker:
             tasks.add_task(save, 2)
             return StreamingResponse(lines(), media_type=f"text/{kind}")
 
+        @api.get("/ticks")
+        async def ticks(seconds: int) -> StreamingResponse:
+            events = (await sleep(0.01, "data:\n\n") for _ in range(seconds * 100))
+            return StreamingResponse(events, media_type="text/event-stream")
+
+        @api.post("/failure", status_code=500)
+        async def fail(seconds: float) -> None:
+            await sleep(seconds)
+
+        @api.post("/upload")
+        async def upload(request: Request) -> int:
+            return len(await request.body())
+
         self.app = wrap("orders", api, key="query:key", linger=5, **options)
 
     def call(self, request: str, seconds: float = 0, key: str = KEY) -> asyncio.Task[tuple[int, str, bool]]:
@@ -77,9 +91,14 @@ class Worker:
         method, path = request.split()
         scope = {**scope_of(f"{path}?key={key}&seconds={seconds}"), "method": method, "path": path}
         sent: list[Message] = []
+        if is_upload := path == "/upload":
+            scope["headers"] = [(b"content-length", b"1")]
+
+        async def receive() -> Message:
+            return await (sleep(seconds, {"type": "http.request", "body": b"x"}) if is_upload else stall())
 
         async def run() -> tuple[int, str, bool]:
-            await self.app(scope, stall, AsyncMock(side_effect=sent.append))
+            await self.app(scope, receive, AsyncMock(side_effect=sent.append))
             body = b"".join(message.get("body", b"") for message in sent).decode().strip('"')
             return (sent[0]["status"], body, not sent[-1].get("more_body")) if sent else (0, "", False)
 
@@ -150,6 +169,101 @@ async def test_move_cuts_a_stream_and_waits_for_its_cleanup(
         await sleep(0.3)
         assert wire.acks == STOPPED and stream.result()[::2] == (status, is_complete)
         assert worker.events == ["saved"] * (status == 200)
+
+
+@pytest.mark.parametrize("is_stop", [False, True])
+@pytest.mark.parametrize("call", ["GET /text/csv", "POST /text/event-stream", "POST /upload"])
+@virtual
+async def test_transfer_that_began_during_a_move_stalls_others_for_one_second(
+    wire: FakeWire, call: str, is_stop: bool
+) -> None:
+    async with working(wire) as worker:
+        earlier = worker.call("POST /plain", 1)
+        await sleep(0.01)
+        if is_stop:
+            signal.raise_signal(signal.SIGTERM)
+            await sleep(0.01)
+        wire.put(outgoing(8))
+        await sleep(0.5)
+        transfer = worker.call(call, 7)
+        await earlier
+        await sleep(0.1)
+        await worker.serve_at_once(6)
+        assert not wire.acks and not wire.has_left
+        assert (await transfer)[::2] == (200, True)
+        await sleep(2)
+        assert wire.has_left if is_stop else wire.acks == STOPPED
+
+
+@virtual
+async def test_event_stream_stalls_no_request_while_a_move_spares_it(wire: FakeWire) -> None:
+    async with working(wire) as worker:
+        stream = worker.call("GET /text/event-stream", HANGS)
+        wire.put(outgoing(8))
+        await worker.serve_at_once(10)
+        assert await stream == (200, "first", True)
+
+
+@pytest.mark.parametrize("is_upload", [False, True])
+@virtual
+async def test_paused_client_is_disconnected_only_if_it_delays_a_move(wire: FakeWire, is_upload: bool) -> None:
+    async with working(wire) as worker:
+        scope = {**scope_of(f"/plain?key={KEY}&seconds=0"), "path": "/plain"}
+        paused = asyncio.ensure_future(
+            worker.call("POST /upload", HANGS) if is_upload else worker.app(scope, stall, lambda _: sleep(HANGS))
+        )
+        await sleep(61)
+        assert not paused.done()
+        wire.put(outgoing(8))
+        await sleep(1)
+        assert wire.acks == STOPPED and isinstance(paused.exception(), ConnectionAbortedError)
+
+
+@virtual
+async def test_max_requests_counts_neither_named_streams_nor_begun_responses(wire: FakeWire) -> None:
+    async with working(wire, max_requests=2, streams="GET:/plain") as worker:
+        calls = [worker.call(call, 5) for call in ["GET /plain", "GET /text/csv", "GET /background"]]
+        await sleep(0.1)
+        calls += [worker.call(call, 5) for call in ("POST /plain", "POST /plain", "GET /plain")]
+        await sleep(0.1)
+        refusal = await asyncio.wait_for(first_message(worker.app, scope_of(f"/plain?key={KEY}")), 0.01)
+        assert (refusal["status"], dict(refusal["headers"])[b"retry-after"]) == (503, b"1")
+        assert (await first_message(worker.app, scope_of("/readyz")))["status"] == 200
+        assert {reply[0] for reply in await asyncio.gather(*calls)} == {200}
+        await worker.serve_at_once(3)
+
+
+@virtual
+async def test_worker_is_ready_only_once_it_can_get_shards(wire: FakeWire) -> None:
+    wire.response.ClearField("lease")
+    async with working(wire) as worker:
+        assert (await first_message(worker.app, scope_of("/readyz")))["status"] == 503
+        wire.response.lease.seconds = 10
+        await sleep(2)
+        assert (await first_message(worker.app, scope_of("/readyz")))["status"] == 200
+
+
+@virtual
+async def test_open_streams_and_their_messages_are_load(wire: FakeWire) -> None:
+    async with working(wire, streams="GET:/plain") as worker:
+        calls = [worker.call(call, 60) for call in ["GET /text/event-stream", "GET /plain"] * 10]
+        await sleep(30)
+        assert (wire.heartbeats[-1].load, wire.heartbeats[-1].telemetry["backlog"]) == (20, 0)
+        calls.append(worker.call("GET /ticks", 30))
+        await sleep(29)
+        assert wire.heartbeats[-1].load == 121
+        await asyncio.gather(*calls)
+        await sleep(25)
+        assert wire.heartbeats[-1].load == 0
+
+
+@virtual
+async def test_heartbeats_report_errors_latency_and_backlog(wire: FakeWire) -> None:
+    async with working(wire, ranged(0, 0, LAST)) as worker:
+        for _ in range(5):
+            await asyncio.gather(*(worker.call("POST /failure", 1.9, key=f"k{number}") for number in range(50)))
+        figures = wire.heartbeats[-1].telemetry
+        assert figures["backlog"] == 50 and figures["errors_permille"] >= 500 and figures["latency_p99_us"] >= 1.9e6
 
 
 @virtual

@@ -13,7 +13,7 @@ from devmesh import PATIENCE, DevMesh, vectors
 from fastapi import FastAPI
 
 from meshkit import Client, Listener, MeshError, aio, v1
-from meshkit.asgi import Middleware, _middleware
+from meshkit.asgi import Middleware
 from meshkit.asgi._keys import KeySources
 from meshkit.asgi._request import App, HttpError, Message, Receive, Request, Scope, Send, respond
 from meshkit.asgi._rules import RequestRules
@@ -100,6 +100,7 @@ def wrap(service: str, app: App = read_body, **options: Any) -> Middleware:
         {"hold": float("inf")},
         {"linger": -1},
         {"streams": "poll"},
+        {"max_requests": 0},
         {"settle": -1},
         {"settle": 20},
     ],
@@ -162,7 +163,7 @@ def test_set_up_that_cannot_work_fails_the_startup(service: str) -> None:
 def test_request_gets_503_after_the_hold_time_or_above_the_limit(
     mesh: DevMesh, service: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(_middleware, "_HELD_MAX", 2)
+    monkeypatch.setattr("meshkit.asgi._relay._HELD_MAX", 2)
     mesh.cli("shards", "disable", f"{service}/0", "--yes")
 
     async def main() -> None:

@@ -29,12 +29,13 @@ class Handler:
 class World:
     def __init__(self, seed: int, seen: Counter[str]) -> None:
         self.random, self.seen = Random(seed), seen
-        self.limits = Limits(self.random.choice([2, 10]), self.random.choice([0, 0, 3]), 25)
+        self.limits = Limits(self.random.choice([2, 10]), self.random.choice([0, 0, 3]), 25, 60)
         self.table = WorkTable(self.limits)
         self.durations = [0, 0.5, 1.5, 6, 24, 90][: self.random.randint(2, 6)]
         self.now, self.stopped, self.epoch = 0.0, math.inf, 1
         self.handlers: list[Handler] = []
         self.drains: dict[Drain, float] = {}
+        self.reopened: set[Drain] = set()
 
     def unsettled(self, first: int, last: int) -> list[Handler]:
         self.handlers = [one for one in self.handlers if self.now < one.busy_until + self.limits.settle]
@@ -56,6 +57,7 @@ class World:
             assert all(one.work.claim == work.claim for one in others), "two tokens at once"
             assert others or work.claim == claim, "an idle key kept its old token"
             assert all(drain.phase is not Phase.DONE for drain in self.covering(hash)), "work on a released key"
+            work.is_transfer = self.random.random() < 0.3
             self.seen["old token"] += work.claim != claim
             self.handlers.append(Handler(work, kind, self.now, self.now + self.random.choice(self.durations)))
         elif others and all(one.work.claim != claim and self.now < one.began + 1 for one in others):
@@ -103,7 +105,11 @@ class World:
     def tick(self) -> None:
         self.now += TICK
         for changed in self.table.advance(self.now):
-            if isinstance(changed, Drain):
+            if isinstance(changed, Drain) and changed.phase is Phase.REOPENED:
+                assert changed not in self.reopened, "a drain reopened twice"
+                self.reopened.add(changed)
+                self.seen["reopened"] += 1
+            elif isinstance(changed, Drain):
                 self.check_end(changed)
             else:
                 self.check_measure(next(one for one in self.handlers if one.work is changed))
@@ -159,12 +165,12 @@ def test_keys_are_released_only_when_idle_and_never_run_under_two_tokens() -> No
         except AssertionError as error:
             raise AssertionError(f"seed {seed}, at {world.now} s") from error
     ends = {"MOVE DONE", "MOVE FAILED", "STOP DONE", "STOP FAILED", "LOSS DONE", "RESTART DONE"}
-    assert set(+seen) == {*ends, "CUT", "ABORT", "CANCEL", "old token", "token wait"}
+    assert set(+seen) == {*ends, "CUT", "ABORT", "CANCEL", "old token", "token wait", "reopened"}
 
 
 def test_response_from_before_the_move_is_spared_for_the_time_of_its_kind() -> None:
     for kind, seconds in (Kind.STREAM, 1), (Kind.EVENTS, 10), (Kind.DOUBTFUL, 30):
-        table = WorkTable(Limits(10, 0, 25))
+        table = WorkTable(Limits(10, 0, 25, 60))
         work = table.admit(0, 0, None, kind)
         table.begin_drain(0, 0, 1, Cause.MOVE)
         assert (table.advance(seconds - TICK), table.is_held(1)) == ([], kind is Kind.STREAM)
@@ -172,7 +178,7 @@ def test_response_from_before_the_move_is_spared_for_the_time_of_its_kind() -> N
 
 
 def test_nested_request_passes_only_while_a_move_waits_for_requests() -> None:
-    table = WorkTable(Limits(10, 0, 25))
+    table = WorkTable(Limits(10, 0, 25, 60))
     drain = table.begin_drain(0, 0, 1, Cause.MOVE)
     outer = table.admit(1, 0, None, Kind.REQUEST)
     table.advance(1)

@@ -1,12 +1,13 @@
 """Runs one handler, tells a stream from a request by its response, and carries out the measures of a drain."""
 
 import asyncio
+import math
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
 from typing import TypeVar
 
-from meshkit.asgi._request import RETRY_AFTER, Message, Receive, Request, Send, respond
+from meshkit.asgi._request import RETRY_AFTER, Message, Receive, Request, Send, is_event_stream, respond
 from meshkit.asgi._work import Kind, Measure, Work
 
 T = TypeVar("T")
@@ -24,6 +25,7 @@ class Call:
         self._transfers: set[asyncio.Timeout] = set()
         self._cancellation = asyncio.timeout(None)
         self._has_begun = self._is_complete = self._is_event_stream = self._has_noticed = False
+        work.is_transfer = request.body.is_open
 
     async def run(self, handler: Handler[T], on_end: Callable[[bool], None]) -> T | None:
         """Returns None if a measure cancelled the handler. `on_end` gets false if the handler's threads may work on."""
@@ -31,7 +33,7 @@ class Call:
         try:
             async with self._cancellation:
                 if self._request.scope["type"] != "http":
-                    return await handler(self._request.receive, self._send_to_client)
+                    return await handler(self._request.body.receive, self._send_to_client)
                 return await handler(self._receive, self._send)
         except asyncio.CancelledError:
             is_certain = False
@@ -54,7 +56,10 @@ class Call:
             _reschedule(self._cancellation, asyncio.get_running_loop().time() + _NOTICE_S)
 
     async def _receive(self) -> Message:
-        message = await self._transfer(self._request.receive) or {"type": "http.disconnect"}
+        body = self._request.body
+        message = await self._transfer(body.receive, body.is_open) or {"type": "http.disconnect"}
+        if not self._has_begun:
+            self._work.is_transfer = body.is_open
         if message["type"] == "http.disconnect":
             self._let_finish()
         return message
@@ -63,25 +68,24 @@ class Call:
         is_last = message["type"] == "http.response.body" and not message.get("more_body")
         if is_last:
             self._let_finish()
-        await self._transfer(partial(self._deliver, message, is_last))
+        await self._transfer(partial(self._deliver, message, is_last), True)
         if self._work.measure:
             # A handler that only sends would otherwise never yield.
             await asyncio.sleep(0)
 
     async def _deliver(self, message: Message, is_last: bool) -> None:
         if message["type"] == "http.response.start":
-            self._has_begun = True
-            headers = {name.lower(): value for name, value in message["headers"]}
-            self._is_event_stream = headers.get(b"content-type", b"").lower().startswith(b"text/event-stream")
+            self._has_begun = self._work.is_transfer = True
+            self._is_event_stream = is_event_stream(message["headers"])
             if self._request.scope["method"] == "GET" and self._work.kind is Kind.REQUEST:
                 if self._is_event_stream:
                     self._work.kind = Kind.EVENTS
-                elif b"content-length" not in headers:
+                elif all(name.lower() != b"content-length" for name, _ in message["headers"]):
                     self._work.kind = Kind.DOUBTFUL
         await self._send_to_client(message)
         if is_last:
             # Only background tasks remain, and those are never cut.
-            self._is_complete, self._work.kind = True, Kind.REQUEST
+            self._is_complete, self._work.kind, self._work.is_transfer = True, Kind.REQUEST, False
 
     def _let_finish(self) -> None:
         """Keeps a cut from cancelling a handler that cleans up, and may be saving."""
@@ -89,10 +93,12 @@ class Call:
         if self._work.measure is Measure.CUT:
             _reschedule(self._cancellation, None)
 
-    async def _transfer(self, transfer: Callable[[], Awaitable[T]]) -> T | None:
+    async def _transfer(self, transfer: Callable[[], Awaitable[T]], needs_client: bool) -> T | None:
         """Returns None once the stream is cut."""
         if not self._work.measure:
             self._transfers.add(wait := asyncio.timeout(None))
+            if needs_client:
+                self._work.blocked_since = asyncio.get_running_loop().time()
             try:
                 async with wait:
                     return await transfer()
@@ -101,6 +107,8 @@ class Call:
                     raise
             finally:
                 self._transfers.remove(wait)
+                if needs_client:
+                    self._work.blocked_since = math.inf
         if self._work.measure is not Measure.CUT:
             raise ConnectionAbortedError("cannot continue the request: its shard stops, and the drain time is over")
         return None

@@ -48,6 +48,9 @@ class RequestDrainer:
         def end(is_certain: bool) -> None:
             del self._calls[work]
             self._table.end(self._loop.time(), work, is_certain)
+            if any(work in drain.transfers for drain in self._table.drains):
+                # The drain closes before that client begins its next transfer.
+                self._schedule(0)
 
         self._calls[work] = Call(work, request, send)
         return await self._calls[work].run(handler, end)
@@ -110,6 +113,11 @@ class RequestDrainer:
         """Cuts forwarded streams and those without a key from now on. The server would wait for them forever."""
         self._begin(FORWARDED, KEYLESS, Cause.EXIT)
 
+    async def finish_forwarded(self) -> None:
+        """Waits for the forwarded requests until the stop's deadline. The server knows only those of its own socket."""
+        while self._loop.time() < self._table.stop_deadline and any(work.hash == FORWARDED for work in self._calls):
+            await asyncio.sleep(_TICK_S)
+
     def close(self) -> None:
         if self._timer:
             self._timer.cancel()
@@ -134,6 +142,8 @@ class RequestDrainer:
             if isinstance(changed, Work):
                 if call := self._calls.get(changed):
                     call.apply_measure()
+            elif changed.phase is Phase.REOPENED:
+                self._reopened.notify()
             elif on_end := self._on_end.pop(changed, None):
                 if (changed.cause, changed.phase) == (Cause.STOP, Phase.FAILED):
                     _log.warning("a request outlasted the stop: the remaining shards move once the process has exited")

@@ -1,62 +1,50 @@
-"""Decides whether to serve, forward, hold or refuse a request, and starts the peer."""
+"""Checks the options and each request, and starts the peer."""
 
 from __future__ import annotations
 
+import asyncio
 import logging
 import os
-from collections.abc import AsyncIterator, Iterator, Sequence
-from contextlib import asynccontextmanager, closing, contextmanager
+from collections.abc import AsyncIterator, Sequence
+from contextlib import aclosing, asynccontextmanager, closing
 from functools import partial
-from time import monotonic
 from typing import TYPE_CHECKING, Literal, NamedTuple
 
-from aiohttp import ClientSession
-
-from meshkit._backoff import Backoff
 from meshkit._context import ContextLike
-from meshkit._errors import NoOwner, check_timeout, invalid
-from meshkit._keys import key_hash
+from meshkit._errors import check_timeout, invalid
 from meshkit._member.member import AsyncMember, JoinOptions
-from meshkit._member.model import Claim, ReadClaim
 from meshkit._member.options import Options
-from meshkit._router import AsyncRouter, Owner, Reader
+from meshkit._router import AsyncRouter
+from meshkit._tasks import cancel
 from meshkit.asgi._drain import RequestDrainer
-from meshkit.asgi._forward import CONNECT_S, Forwarder, open_session
+from meshkit.asgi._endpoints import Endpoints
+from meshkit.asgi._hop import refusal
 from meshkit.asgi._keys import KeySources
 from meshkit.asgi._lifespan import AppLifespan, run_lifespan
 from meshkit.asgi._listener import PeerListener
-from meshkit.asgi._request import (
-    NOT_OWNER,
-    RETRY_AFTER,
-    App,
-    Header,
-    HttpError,
-    Message,
-    Receive,
-    Request,
-    Scope,
-    Send,
-    respond,
-)
+from meshkit.asgi._relay import Relay, RelayOptions
+from meshkit.asgi._request import RETRY_AFTER, App, HttpError, Message, Receive, Request, Scope, Send, respond
 from meshkit.asgi._rules import RequestRules
+from meshkit.asgi._service import RequestLimit
 from meshkit.asgi._stop import WorkerStop
-from meshkit.asgi._work import FORWARDED, KEYLESS, Kind, Limits, Work
+from meshkit.asgi._work import Limits
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
 
-_HELD_MAX = 10_000
 _NAMESPACE_LABEL = "meshkit.namespace"
-_READER = (b"mesh-reader", b"1")
 _log = logging.getLogger("meshkit")
 
 
 class _Peer(NamedTuple):
-    member: AsyncMember
-    router: AsyncRouter
-    session: ClientSession
-    drainer: RequestDrainer
+    relay: Relay
     stop: WorkerStop
+    placeable: asyncio.Task[None]
+
+    def readiness(self) -> tuple[int, str]:
+        if self.stop.requested.is_set():
+            return 503, "not ready: the peer is leaving"
+        return (200, "ready") if self.placeable.done() else (503, "not ready: the peer cannot get shards yet")
 
 
 class Middleware:
@@ -75,6 +63,7 @@ class Middleware:
         settle: Seconds that must pass between a shard's last work and its stop, for delayed saves.
         linger: Seconds for which the worker keeps forwarding after its hand-over.
         idle_timeout: Seconds for which a forwarded request may make no progress.
+        max_requests: The most requests that may wait for the start of this worker's response. Further ones get 503.
         listener, context, options: As for `meshkit.aio.Member`.
     """
 
@@ -95,33 +84,41 @@ class Middleware:
         settle: float = 0,
         linger: float = 5,
         idle_timeout: float = 60,
+        max_requests: int = 10_000,
         listener: object = None,
         context: ContextLike = None,
         **options: Unpack[JoinOptions],
     ) -> None:
         if no_key not in ("refuse", "local"):
             raise invalid(f"cannot use no_key={no_key!r}", 'give "refuse" or "local"')
+        if not isinstance(max_requests, int) or max_requests < 1:
+            raise invalid(f"cannot use max_requests={max_requests!r}", "give a whole number above 0")
         self.app = app
         self._service, self._namespace = service, namespace or service
         self._keys, self._no_key, self._ready_path = KeySources(key), no_key, ready_path and ready_path.encode()
-        self._reads, self._streams = RequestRules("reads", reads), RequestRules("streams", streams)
+        self._relay_options = RelayOptions(
+            self._namespace,
+            RequestRules("reads", reads),
+            RequestRules("streams", streams),
+            check_timeout(hold, "hold"),
+            check_timeout(idle_timeout, "idle_timeout"),
+        )
+        self._limit = RequestLimit(max_requests)
         self._peer_listener = PeerListener(advertise)
-        self._hold, self._drain = check_timeout(hold, "hold"), check_timeout(drain, "drain")
+        self._drain = check_timeout(drain, "drain")
         self._settle = 0 if settle == 0 else check_timeout(settle, "settle")
         if settle and drain + settle >= options.get("listener_timeout", Options.listener_timeout):
             raise invalid(f"cannot use settle={settle!r}", "keep the sum of drain and settle below listener_timeout")
         self._linger = 0 if linger == 0 else check_timeout(linger, "linger")
-        self._idle_timeout = check_timeout(idle_timeout, "idle_timeout")
         # A listener may serve the service's other namespaces.
         if listener is None or namespace:
             options["labels"] = {_NAMESPACE_LABEL: self._namespace, **(options.get("labels") or {})}
         self._listener, self._context, self._options = listener, context, options
         self._peer: _Peer | None = None
         self._has_lifespan = False
-        self._held = 0
 
     @property
-    def _is_ready(self) -> bool:
+    def _is_serving(self) -> bool:
         return self._peer is not None and not self._peer.stop.requested.is_set()
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
@@ -131,15 +128,19 @@ class Middleware:
             return await run_lifespan(self.app, partial(self._run_peer, scope, "app" in scope), scope, receive, send)
         if not self._has_lifespan:
             raise RuntimeError("cannot join without lifespan events: turn them on, and wrap the whole application")
+        await self._respond(scope, receive, send, is_at_peer_port=False)
 
+    async def _respond(self, scope: Scope, receive: Receive, send: Send, is_at_peer_port: bool) -> None:
         async def send_closing(message: Message) -> None:
             # Clients give up their connections before the server closes them, which could race with a request.
-            if message["type"] == "http.response.start" and not self._is_ready and scope["http_version"] == "1.1":
+            # A refusal leaves its body unread, so a close could reset the connection before the sender has read it.
+            may_close = message["type"] == "http.response.start" and message["status"] != 421
+            if may_close and not self._is_serving and scope["http_version"] == "1.1":
                 message = {**message, "headers": [*message["headers"], (b"connection", b"close")]}
             await send(message)
 
         try:
-            await self._handle(Request(scope, receive), send_closing)
+            await self._handle(Request(scope, receive), send_closing, is_at_peer_port)
         except HttpError as error:
             if scope["type"] == "http":
                 await respond(send_closing, error.status, str(error), *error.headers)
@@ -147,129 +148,26 @@ class Middleware:
                 _log.warning("refused a WebSocket: %s", error)
                 await send({"type": "websocket.close"})
 
-    async def _handle(self, request: Request, send: Send) -> None:
+    async def _handle(self, request: Request, send: Send, is_at_peer_port: bool) -> None:
         peer, is_http = self._peer, request.scope["type"] == "http"
-        if request.is_forwarded and not (peer and self._is_addressee(peer, request)):
-            raise HttpError(421, "cannot serve the request: it is meant for another peer", NOT_OWNER)
         if peer is None:
-            raise HttpError(503, "not ready: the peer has not joined", RETRY_AFTER)
+            reason = "the peer has not joined"
+            raise refusal(reason) if request.is_forwarded else HttpError(503, f"not ready: {reason}", RETRY_AFTER)
+        if request.is_forwarded:
+            peer.relay.hop_end.accept(request, is_at_peer_port)
         if is_http and request.path == self._ready_path:
-            return await respond(send, *((200, "ready") if self._is_ready else (503, "not ready: the peer is leaving")))
+            return await respond(send, *peer.readiness())
         if not request.path.startswith(b"/"):
             raise HttpError(400, "cannot route the request: its target is not a path")
         if request.values(b"content-length") and request.values(b"transfer-encoding"):
             raise HttpError(400, "cannot read the request: it has both Content-Length and Transfer-Encoding")
         if (key := self._keys.find(request)) is None:
-            if self._no_key == "refuse":
+            if self._no_key == "refuse" and not request.is_preflight():
                 raise HttpError(400, f"cannot route the request: it has no key in {self._keys}")
-            if not (work := peer.drainer.admit(KEYLESS, None, self._kind(request))):
-                raise HttpError(503, "cannot serve the request: the application has shut down", RETRY_AFTER)
-            return await self._call_app(peer, work, request, request.headers, send)
+            return await peer.relay.serve_keyless(request, send)
         if not is_http:
             raise HttpError(400, "cannot route a WebSocket: only those without a key are served")
-        await self._route(peer, key, request, send)
-
-    def _is_addressee(self, peer: _Peer, request: Request) -> bool:
-        own = {b"mesh-namespace": self._namespace, b"mesh-peer": peer.member.id}
-        return all(request.mesh.get(name, value) == value for name, value in own.items())
-
-    async def _route(self, peer: _Peer, key: bytes, request: Request, send: Send) -> None:
-        """Does not use `Router.call`, which repeats a running request if its key gets another owner."""
-        forwarder = Forwarder(peer.session, self._namespace, request, self._idle_timeout)
-        follower, backoff, held_for, hash = peer.router._follower, Backoff(0.02, 0.5), 0.0, key_hash(key)
-        # A peer that has forwarded the request must get the 503 before it gives up with an unknown outcome.
-        turn_deadline = monotonic() + self._idle_timeout * 0.9
-        if self._reads.match(request) and await self._try_reader(peer, key, request, forwarder, send):
-            return
-        while True:
-            claim = peer.member.claim(key, namespace=self._namespace)
-            if claim and (work := peer.drainer.admit(hash, claim, self._kind(request), request.is_nested)):
-                return await self._serve(peer, work, claim, request, send)
-            if claim or peer.drainer.is_restarting(hash):
-                with self._holding(left := turn_deadline - monotonic(), "its shard waits for a running request"):
-                    await peer.drainer.wait_for_turn(hash, left)
-                continue
-            if request.is_forwarded:
-                raise HttpError(421, "cannot serve the request: this peer does not own its key", NOT_OWNER)
-            known, began = follower.map, monotonic()
-            try:
-                owner = peer.router.owner(key)
-            except NoOwner as error:
-                obstacle = error.detail
-            else:
-                if owner.peer != peer.member.id and await self._forward(peer, owner, request, forwarder, send):
-                    return
-                obstacle = f"shard {self._namespace}/{owner.shard} is moving, or its owner is unreachable"
-            # An attempt that took longer than a connect has waited at the owner, which does not count.
-            began = max(began, monotonic() - CONNECT_S) if held_for else monotonic()
-            with self._holding(left := self._hold - held_for, obstacle):
-                await follower.wait_for_change(known, min(backoff.next(), left))
-            held_for += monotonic() - began
-
-    @contextmanager
-    def _holding(self, time_left: float, obstacle: str) -> Iterator[None]:
-        if time_left <= 0 or self._held >= _HELD_MAX:
-            raise HttpError(503, f"cannot hold the request any longer: {obstacle}", RETRY_AFTER)
-        self._held += 1
-        try:
-            yield
-        finally:
-            self._held -= 1
-
-    def _kind(self, request: Request) -> Kind:
-        return Kind.STREAM if self._streams.match(request) else Kind.REQUEST
-
-    async def _forward(
-        self, peer: _Peer, to: Owner | Reader, request: Request, forwarder: Forwarder, send: Send
-    ) -> bool:
-        """Returns false if the request can be sent again. A cut one has had its response."""
-        work = peer.drainer.admit(FORWARDED, None, self._kind(request))
-        assert work, "no drain holds forwarded calls"
-        try:
-            is_sent = await peer.drainer.run(work, request, send, lambda _, relay: forwarder.forward(to, relay))
-        except HttpError:
-            if not work.measure:
-                raise
-        return bool(work.measure or is_sent)
-
-    async def _try_reader(self, peer: _Peer, key: bytes, request: Request, forwarder: Forwarder, send: Send) -> bool:
-        """Returns false if the read is left to the owner. A reader forwards too, so that one entry point still spreads."""
-        if not request.is_forwarded:
-            try:
-                reader = peer.router.reader(key)
-            except NoOwner:
-                return False
-            if reader.is_owner:
-                return False
-            if reader.peer != peer.member.id:
-                return await self._forward(peer, reader, request, forwarder, send)
-        claim = peer.member.claim_read(key, namespace=self._namespace)
-        if claim and claim.is_reader and (work := peer.drainer.admit(claim.hash, None, self._kind(request))):
-            await self._serve(peer, work, claim, request, send)
-            return True
-        return False
-
-    async def _serve(self, peer: _Peer, work: Work, claim: Claim | ReadClaim, request: Request, send: Send) -> None:
-        peer.member.record(claim, read=self._reads.match(request))
-        shard = (work.claim or claim).shard
-        headers = [*request.headers, (b"mesh-shard", b"%d" % shard)]
-        if shard.is_elastic:
-            headers.append((b"mesh-range", str(shard.range).encode()))
-        if work.claim:
-            token = work.claim.token
-            headers += [(b"mesh-token", str(token).encode()), (b"mesh-fence", token.fence().encode())]
-        else:
-            headers.append(_READER)
-        await self._call_app(peer, work, request, headers, send)
-
-    async def _call_app(self, peer: _Peer, work: Work, request: Request, headers: list[Header], send: Send) -> None:
-        async def handle(receive: Receive, send: Send) -> None:
-            if request.is_forwarded and request.values(b"expect"):
-                # The first read sends `100 Continue`. The server would omit that if the response began first.
-                request.read_ahead = await receive()
-            await self.app({**request.scope, "headers": headers}, receive, _without_refusal(send))
-
-        await peer.drainer.run(work, request, send, handle)
+        await peer.relay.route(key, request, send)
 
     @asynccontextmanager
     async def _run_peer(self, lifespan: Scope, is_inner: bool, app: AppLifespan) -> AsyncIterator[None]:
@@ -278,13 +176,14 @@ class Middleware:
             raise invalid("cannot run inside an application: forwarded requests would skip its outer layers", hint)
 
         async def with_state(scope: Scope, receive: Receive, send: Send) -> None:
-            await self({**scope, "state": dict(lifespan.get("state", {}))}, receive, send)
+            scope = {**scope, "state": dict(lifespan.get("state", {}))}
+            await self._respond(scope, receive, send, is_at_peer_port=True)
 
         options = self._options.copy()
         connecting = AsyncRouter.connect(self._namespace, context=self._context, timeout=options.get("timeout", 30))
         async with (
             await connecting as router,
-            open_session() as session,
+            aclosing(Endpoints()) as endpoints,
             self._peer_listener.serve(with_state) as (host, port),
         ):
             name = options.get("name") or os.environ.get("MESH_PEER_NAME")
@@ -293,22 +192,14 @@ class Middleware:
                 options["name"] = f"{name}-{port}"
             endpoint = f"{host}:{port}"
             member = AsyncMember(self._service, self._listener, endpoint=endpoint, context=self._context, **options)
-            limits = Limits(self._drain, self._settle, member._options.stop_within)
+            limits = Limits(self._drain, self._settle, member._options.stop_within, self._relay_options.idle_timeout)
             with closing(RequestDrainer(self._namespace, limits, member._options.listener_timeout)) as drainer:
                 member._runner.shared.callbacks.drainer = drainer
                 stop = WorkerStop(member, drainer, app, self._linger, self._no_key == "local")
                 async with member, stop.delay_sigterm():
-                    self._peer = _Peer(member, router, session, drainer, stop)
-                    yield
-
-
-def _without_refusal(send: Send) -> Send:
-    """Removes `Mesh-Refused` from the application's response, because a peer would repeat the request."""
-
-    async def filtered(message: Message) -> None:
-        if message["type"] == "http.response.start":
-            headers = [header for header in message.get("headers", ()) if header[0].lower() != NOT_OWNER[0]]
-            message = {**message, "headers": headers}
-        await send(message)
-
-    return filtered
+                    relay = Relay(self.app, self._relay_options, self._limit, member, router, endpoints, drainer)
+                    self._peer = _Peer(relay, stop, asyncio.create_task(member.placeable()))
+                    try:
+                        yield
+                    finally:
+                        await cancel(self._peer.placeable)

@@ -1,6 +1,7 @@
 """An incoming request, and the responses that the middleware gives itself."""
 
-from collections.abc import Awaitable, Callable, MutableMapping
+import asyncio
+from collections.abc import AsyncIterator, Awaitable, Callable, MutableMapping
 from typing import Any
 
 Scope = MutableMapping[str, Any]
@@ -11,9 +12,12 @@ App = Callable[[Scope, Receive, Send], Awaitable[None]]
 Header = tuple[bytes, bytes]
 
 NOT_OWNER = (b"mesh-refused", b"not_owner")
+OVERLOADED = (b"mesh-refused", b"overloaded")
 RETRY_AFTER = (b"retry-after", b"1")
 # WSGI adapters do not distinguish these two.
 RESERVED_PREFIXES = (b"mesh-", b"mesh_")
+# All peers agree on it: a receiver refuses a body up to this size, because its sender can repeat it.
+_KEPT_BYTES_MAX = 64 << 10
 
 
 class HttpError(Exception):
@@ -25,6 +29,12 @@ class HttpError(Exception):
         self.headers = headers
 
 
+class OverloadError(HttpError):
+    def __init__(self) -> None:
+        detail = "cannot serve the request: too many others wait for the service (max_requests)"
+        super().__init__(503, detail, RETRY_AFTER, OVERLOADED)
+
+
 async def respond(send: Send, status: int, text: str, *headers: Header) -> None:
     body = f"{text}\n".encode()
     content = [(b"content-type", b"text/plain; charset=utf-8"), (b"content-length", b"%d" % len(body))]
@@ -32,8 +42,75 @@ async def respond(send: Send, status: int, text: str, *headers: Header) -> None:
     await send({"type": "http.response.body", "body": body})
 
 
+def is_event_stream(headers: list[Header]) -> bool:
+    kinds = (value for name, value in headers if name.lower() == b"content-type")
+    return next(kinds, b"").lower().startswith(b"text/event-stream")
+
+
+class Body:
+    """A request's body, which can be sent again while little of it has been read."""
+
+    def __init__(self, receive: Receive, length: int | None) -> None:
+        self.length = length
+        self.is_small = length is not None and length <= _KEPT_BYTES_MAX
+        self.kept: bytearray | None = bytearray()
+        """The data read so far, or None once some of it is gone."""
+        self._receive = receive
+        self._ended = asyncio.Event()
+
+    @property
+    def is_open(self) -> bool:
+        """True if the client may send more."""
+        return self.length != 0 and not self._ended.is_set()
+
+    async def read_ahead(self) -> bytes | None:
+        """Returns the whole body, or None if it is too large to keep. A cancellation loses nothing."""
+        while self.kept is not None and max(len(self.kept), self.length or 0) <= _KEPT_BYTES_MAX:
+            if self._ended.is_set():
+                return bytes(self.kept)
+            self.kept += await self._read()
+        return None
+
+    async def chunks(self) -> AsyncIterator[bytes]:
+        """Yields the body from its start, for one attempt to forward it."""
+        assert self.kept is not None, "the start of the body is gone"
+        yield bytes(self.kept)
+        while not self._ended.is_set():
+            chunk = await self._read()
+            if self.kept is not None and len(self.kept) + len(chunk) <= _KEPT_BYTES_MAX:
+                self.kept += chunk
+            else:
+                self.kept = None
+            yield chunk
+
+    async def receive(self) -> Message:
+        """Gives the body to the application, from its start."""
+        kept, self.kept = self.kept, None
+        if kept is not None and (kept or self._ended.is_set()):
+            return {"type": "http.request", "body": bytes(kept), "more_body": not self._ended.is_set()}
+        return await self._next_message()
+
+    async def wait_for_disconnect(self) -> None:
+        """Reads nothing before the body has ended."""
+        await self._ended.wait()
+        while (await self._receive())["type"] != "http.disconnect":
+            pass
+
+    async def _read(self) -> bytes:
+        message = await self._next_message()
+        if message["type"] != "http.request":
+            raise ConnectionAbortedError("the client has disconnected")
+        return bytes(message.get("body", b""))
+
+    async def _next_message(self) -> Message:
+        message = await self._receive()
+        if message["type"] == "http.request" and not message.get("more_body"):
+            self._ended.set()
+        return message
+
+
 class Request:
-    """Separates the `Mesh-*` headers from the others, and keeps the messages that were read ahead."""
+    """Separates the `Mesh-*` headers from the others."""
 
     def __init__(self, scope: Scope, receive: Receive) -> None:
         self.scope = scope
@@ -41,19 +118,22 @@ class Request:
         self.mesh = {name: value.decode("latin-1") for name, value in scope["headers"] if name.startswith(b"mesh-")}
         self.is_forwarded = b"mesh-hop" in self.mesh
         self.is_nested = b"mesh-nested" in self.mesh
+        self.is_backlog = self.is_forwarded and b"mesh-backlog" in self.mesh
+        """True if it was held for long. Such requests arrive together, and would make their shard look hot."""
+        self.sender_fence = ""
+        """The fence of the route by which a peer has sent it here, if this peer may pass it on."""
         # The path as the client sent it: uvicorn prepends its --root-path.
         self.path: bytes = scope["raw_path"].removeprefix(scope.get("root_path", "").encode())
-        self.read_ahead: Message | None = None
-        self._receive = receive
+        self.body = Body(receive, self._length())
 
     def values(self, name: bytes) -> list[bytes]:
         return [value for found, value in self.headers if found == name]
 
-    async def receive(self) -> Message:
-        message, self.read_ahead = self.read_ahead, None
-        return message or await self._receive()
+    def is_preflight(self) -> bool:
+        names = (b"origin", b"access-control-request-method")
+        return self.scope.get("method") == "OPTIONS" and all(map(self.values, names))
 
-    async def wait_for_disconnect(self) -> None:
-        """Call it only after the body was read. It leaves `read_ahead` for another attempt."""
-        while (await self._receive())["type"] != "http.disconnect":
-            pass
+    def _length(self) -> int | None:
+        if lengths := self.values(b"content-length"):
+            return int(lengths[0])
+        return None if self.values(b"transfer-encoding") or self.scope.get("http_version", "1.1") >= "2" else 0

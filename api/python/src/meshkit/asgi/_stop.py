@@ -45,9 +45,10 @@ class WorkerStop:
         try:
             yield
             # The server may stop for its own reason, such as Ctrl-C. The peer's port is still open.
-            self._server_closed.set()
+            self._note_server_closed()
             self.requested.set()
             await stopping
+            await self._drainer.finish_forwarded()
         finally:
             if self._server_handler is not None:
                 signal.signal(signal.SIGTERM, self._server_handler)
@@ -79,12 +80,16 @@ class WorkerStop:
         if not is_drained:
             await self._runner.exit()
 
+    def _note_server_closed(self) -> None:
+        if not self._server_closed.is_set():
+            self._server_closed.set()
+            self._drainer.cut_other_streams()
+
     async def _close_server(self, delay: float) -> None:
         with suppress(TimeoutError):
             await within(delay, self._server_closed.wait())
         if not self._server_closed.is_set():
-            self._server_closed.set()
-            self._drainer.cut_other_streams()
+            self._note_server_closed()
             await stop_accepting(self._server_handler)
             if self._server_handler is not None:
                 signal.signal(signal.SIGTERM, self._server_handler)

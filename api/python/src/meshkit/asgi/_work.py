@@ -21,6 +21,8 @@ FORWARDED = -2
 STREAM_AGE_MIN_S = 1
 DOUBTFUL_MAX_S = 30
 TOKEN_WAIT_S = 1
+TRANSFER_WAIT_S = 1
+"""The time for which new requests wait for an upload or a download."""
 CUT_GRACE_S = 2
 """The time in which the handler of a cut stream should end."""
 ESCALATION_S = 0.5
@@ -62,6 +64,8 @@ class Phase(enum.Enum):
     """New requests are admitted until the earlier ones have ended."""
     CLOSING = enum.auto()
     """New requests wait until the others have ended."""
+    REOPENED = enum.auto()
+    """New requests are admitted again until the transfers that prolonged CLOSING have ended. This happens once."""
     CUTTING = enum.auto()
     """Streams are cut, and the settle time passes."""
     DONE = enum.auto()
@@ -70,7 +74,7 @@ class Phase(enum.Enum):
 
 @dataclass(eq=False, slots=True)
 class Work:
-    """One call of the application or of another peer. The caller updates `kind` as the response proceeds."""
+    """One call of the application or of another peer. The caller updates `kind`, `is_transfer` and `blocked_since`."""
 
     hash: int
     claim: Claim | None
@@ -81,6 +85,10 @@ class Work:
     cut_at: float = -math.inf
     is_abandoned: bool = False
     """True if only the exit of the process proves its end."""
+    is_transfer: bool = False
+    """True during its upload and its download, whose pace the client may set."""
+    blocked_since: float = math.inf
+    """The start of its current wait for the client."""
 
 
 @dataclass(eq=False)
@@ -90,8 +98,10 @@ class Drain:
     cause: Cause
     phase: Phase
     since: float
-    """The start of the phase."""
+    """The start of the phase. REOPENED keeps that of CLOSING, and so its deadline."""
     abort_at: float
+    transfers: frozenset[Work] = frozenset()
+    """The work for which it has reopened."""
 
     def holds(self, hash: int) -> bool:
         """Returns true if new work on this hash must not begin."""
@@ -99,7 +109,8 @@ class Drain:
             return False
         if hash == KEYLESS:
             return self.has_ended()
-        return self.phase is not Phase.WAITING and (self.cause, self.phase) != (Cause.MOVE, Phase.FAILED)
+        is_open = self.phase in (Phase.WAITING, Phase.REOPENED)
+        return not is_open and (self.cause, self.phase) != (Cause.MOVE, Phase.FAILED)
 
     def has_ended(self) -> bool:
         return self.phase in (Phase.DONE, Phase.FAILED)
@@ -109,6 +120,7 @@ class Limits(NamedTuple):
     drain: float
     settle: float
     stop_within: float
+    idle_timeout: float
 
 
 class WorkTable:
@@ -168,7 +180,7 @@ class WorkTable:
         del self.drains[drain]
 
     def advance(self, now: float) -> list[Work | Drain]:
-        """Returns the work that has a new measure, and the drains that have just ended."""
+        """Returns the work that has a new measure, and the drains that have just ended or reopened."""
         self._forget_settled(now)
         hashes = sorted(self._work)
         changed: list[Work | Drain] = []
@@ -182,9 +194,21 @@ class WorkTable:
         running = [work for work in unsettled if now < work.ends and not work.is_abandoned]
         # After the deadline, requests no longer keep streams from being cut.
         requests = [work for work in running if not self._is_stream(now, work) and now < self.stop_deadline]
+        for work in requests:
+            # A paused client would otherwise prevent every move of its shard.
+            if not work.measure and now >= work.blocked_since + self._limits.idle_timeout:
+                work.measure = Measure.ABORT
+                yield work
         if drain.phase is Phase.WAITING and all(work.began > drain.since for work in requests):
             if any(work.began <= drain.since and self._is_spared(now, work) for work in running):
                 return
+            drain.phase, drain.since = Phase.CLOSING, now
+        if drain.phase is Phase.CLOSING and not drain.transfers and now >= drain.since + TRANSFER_WAIT_S:
+            drain.transfers = frozenset(work for work in requests if work.is_transfer)
+            if drain.transfers:
+                drain.phase = Phase.REOPENED
+                yield drain
+        if drain.phase is Phase.REOPENED and drain.transfers.isdisjoint(requests):
             drain.phase, drain.since = Phase.CLOSING, now
         if drain.phase is Phase.CLOSING and not requests:
             drain.phase, drain.since = Phase.CUTTING, now

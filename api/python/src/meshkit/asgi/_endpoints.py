@@ -1,0 +1,139 @@
+"""Connections to other peers, and the probes that tell their hop version and whether they are frozen."""
+
+import asyncio
+import enum
+import errno
+import socket
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from time import monotonic
+from typing import NamedTuple
+
+import aiohttp
+from yarl import URL
+
+from meshkit._tasks import cancel
+from meshkit.asgi._hop import PROBE
+
+PROBE_S = 2
+_CONNECT_S = 1
+_WATCH_S = 1
+# A refusal reveals a rollback, but only a probe reveals an upgrade.
+_VERSION_AGE_MAX_S = {1: 60, 2: 3600}
+# Shorter than the owner's limit, so that the owner never closes a connection under a new request.
+_KEEP_ALIVE_S = 2
+_TCP_KEEP_ALIVE = {"TCP_KEEPIDLE": 30, "TCP_KEEPINTVL": 10, "TCP_KEEPCNT": 3}
+_HEADER_BYTES_MAX = 64 << 10
+# aiohttp stops reading a response at twice this size.
+_READ_BUFFER_BYTES = 32 << 10
+
+
+class _ProbeResult(enum.Enum):
+    RESPONSE = enum.auto()
+    NO_CONNECTION = enum.auto()
+    """The peer may have closed its port, and still finish its responses."""
+    SILENCE = enum.auto()
+
+
+class OpenHop(NamedTuple):
+    has_key_left: Callable[[], bool]
+    abandon: Callable[[], None]
+
+
+class Endpoints:
+    def __init__(self) -> None:
+        # This client adds nothing to a request, and never repeats one. Each running request has its own connection.
+        self.session = aiohttp.ClientSession(
+            connector=aiohttp.TCPConnector(limit=0, keepalive_timeout=_KEEP_ALIVE_S, socket_factory=_create_socket),
+            timeout=aiohttp.ClientTimeout(connect=_CONNECT_S),
+            cookie_jar=aiohttp.DummyCookieJar(),
+            skip_auto_headers=("Accept", "Accept-Encoding", "Content-Type", "User-Agent"),
+            auto_decompress=False,
+            max_field_size=_HEADER_BYTES_MAX,
+            read_bufsize=_READ_BUFFER_BYTES,
+            middlewares=[_send_once],
+        )
+        # Each endpoint's version and its expiry, the oldest entry first.
+        self._versions: dict[str, tuple[int, float]] = {}
+        self._probes: dict[str, asyncio.Task[_ProbeResult]] = {}
+        self._hops: dict[str, set[OpenHop]] = {}
+        self._watches: dict[str, asyncio.Task[None]] = {}
+
+    async def aclose(self) -> None:
+        await cancel(*self._watches.values(), *self._probes.values())
+        await self.session.close()
+
+    async def version(self, endpoint: str) -> int | None:
+        """Returns None if the endpoint cannot be reached."""
+        is_known = endpoint in self._versions and monotonic() < self._versions[endpoint][1]
+        if is_known or await self._probe(endpoint) is _ProbeResult.RESPONSE:
+            return self._versions[endpoint][0]
+        return None
+
+    def note_refusal(self, endpoint: str, response: aiohttp.ClientResponse) -> None:
+        now, version = monotonic(), 2 if response.headers.get("Mesh-Hop") == "2" else 1
+        self._versions.pop(endpoint, None)
+        self._versions[endpoint] = version, now + _VERSION_AGE_MAX_S[version]
+        while self._versions[oldest := next(iter(self._versions))][1] < now:
+            del self._versions[oldest]
+
+    @contextmanager
+    def watching(self, endpoint: str, hop: OpenHop) -> Iterator[None]:
+        """Abandons the hop if its key leaves a peer that does not respond. A live peer ends its streams itself."""
+        if endpoint not in self._hops:
+            self._hops[endpoint] = set()
+            self._watches[endpoint] = asyncio.create_task(self._watch(endpoint))
+        self._hops[endpoint].add(hop)
+        try:
+            yield
+        finally:
+            self._hops[endpoint].remove(hop)
+
+    async def _watch(self, endpoint: str) -> None:
+        while hops := self._hops[endpoint]:
+            await asyncio.sleep(_WATCH_S)
+            if any(hop.has_key_left() for hop in hops) and await self._probe(endpoint) is _ProbeResult.SILENCE:
+                for hop in hops:
+                    if hop.has_key_left():
+                        hop.abandon()
+        del self._hops[endpoint], self._watches[endpoint]
+
+    async def _probe(self, endpoint: str) -> _ProbeResult:
+        if endpoint not in self._probes:
+            self._probes[endpoint] = asyncio.create_task(self._send_probe(endpoint))
+        return await asyncio.shield(self._probes[endpoint])
+
+    async def _send_probe(self, endpoint: str) -> _ProbeResult:
+        try:
+            url, timeout = URL.build(scheme="http", authority=endpoint, path="/"), aiohttp.ClientTimeout(total=PROBE_S)
+            async with self.session.options(url, headers=PROBE, timeout=timeout, allow_redirects=False) as response:
+                # A sidecar returns these if it cannot reach the peer.
+                if response.status in (502, 503, 504):
+                    return _ProbeResult.NO_CONNECTION
+                self.note_refusal(endpoint, response)
+                return _ProbeResult.RESPONSE
+        except (aiohttp.ClientError, OSError, ValueError) as error:
+            is_gone = isinstance(error, OSError) and error.errno in (errno.EHOSTUNREACH, errno.ENETUNREACH)
+            return _ProbeResult.SILENCE if is_gone or isinstance(error, TimeoutError) else _ProbeResult.NO_CONNECTION
+        finally:
+            del self._probes[endpoint]
+
+
+def _create_socket(address: aiohttp.AddrInfoType) -> socket.socket:
+    """Turns on TCP's keep-alive, which ends a quiet stream if the network has dropped its connection."""
+    created = socket.socket(*address[:3])
+    created.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
+    for name, value in _TCP_KEEP_ALIVE.items():
+        if hasattr(socket, name):
+            created.setsockopt(socket.IPPROTO_TCP, getattr(socket, name), value)
+    return created
+
+
+async def _send_once(request: aiohttp.ClientRequest, handler: aiohttp.ClientHandlerType) -> aiohttp.ClientResponse:
+    """Hides the errors after which aiohttp would repeat a GET, PUT or DELETE."""
+    try:
+        return await handler(request)
+    except aiohttp.ClientConnectorError:
+        raise
+    except (aiohttp.ClientOSError, aiohttp.ServerDisconnectedError) as error:
+        raise aiohttp.ClientError(error) from error

@@ -1,0 +1,169 @@
+"""`meshkit.asgi` as a sender, with the test in the role of its server and of the key's owner."""
+
+import asyncio
+import socket
+from collections.abc import AsyncIterator, Awaitable, Callable
+from contextlib import asynccontextmanager
+from itertools import count
+from typing import Any
+from unittest.mock import AsyncMock
+
+import pytest
+from aiohttp import ClientSession, web
+from test_asgi_limits import scope_of, service, stall, started, wrap
+
+from meshkit import Token, aio
+from meshkit.asgi import Middleware
+from meshkit.asgi._request import Message
+
+__all__ = ["service"]
+
+Handler = Callable[[web.BaseRequest], Awaitable[web.StreamResponse]]
+
+
+def refusal(version: int = 2) -> web.Response:
+    return web.Response(status=421, headers={"Mesh-Refused": "not_owner"} | ({"Mesh-Hop": "2"} if version == 2 else {}))
+
+
+@asynccontextmanager
+async def sender(service: str, owner: Handler, **options: Any) -> AsyncIterator[Middleware]:
+    async def handle(request: web.BaseRequest) -> web.StreamResponse:
+        if "Expect" in request.headers:
+            # A sidecar does this on its own.
+            assert request.transport
+            request.transport.write(b"HTTP/1.1 100 Continue\r\n\r\n")
+        return await owner(request)
+
+    runner, listener = web.ServerRunner(web.Server(handle)), socket.create_server(("127.0.0.1", 0))
+    await runner.setup()
+    await web.SockSite(runner, listener).start()
+    try:
+        async with aio.Member(service, endpoint=f"127.0.0.1:{listener.getsockname()[1]}") as member:
+            async with await aio.Router.connect(service) as router:
+                await router.call("a", AsyncMock())
+            async with started(app := wrap(service, **options)):
+                yield app
+            assert member.shards
+    finally:
+        await runner.cleanup()
+
+
+async def post(app: Middleware, *chunks: bytes, pause: float = 0) -> tuple[int, bytes]:
+    """Sends a chunked body, and returns the complete response."""
+    left, sent = list(chunks), list[Message]()
+
+    async def receive() -> Message:
+        await (asyncio.sleep(pause) if left else stall())
+        return {"type": "http.request", "body": left.pop(0), "more_body": bool(left)}
+
+    await app(
+        scope_of("/a", "host: shop.example", "transfer-encoding: chunked"), receive, AsyncMock(side_effect=sent.append)
+    )
+    assert not sent[-1].get("more_body")
+    return sent[0]["status"], b"".join(message["body"] for message in sent[1:])
+
+
+def test_hop_names_its_peer_for_a_sidecar_until_a_rollback_refuses_that(service: str) -> None:
+    probes, version = [], 2
+
+    async def owner(request: web.BaseRequest) -> web.Response:
+        body, endpoint = await request.read(), "{}:{}".format(*request.get_extra_info("sockname"))
+        if request.method == "OPTIONS":
+            probes.append(request.host == endpoint)
+        if request.headers["Mesh-Namespace"] not in [service, f"{service};2"][:version]:
+            return refusal(version)
+        # Such a sidecar would give any other host to a peer of its own choice.
+        if version == 2 and request.host != endpoint:
+            return refusal()
+        return web.Response(text=f"{request.headers['Mesh-Host' if version == 2 else 'Host']} {len(body)}")
+
+    async def main() -> None:
+        nonlocal version
+        async with sender(service, owner) as app:
+            replies = await asyncio.gather(*(post(app, bytes(200_000)) for _ in range(20)))
+            assert set(replies) == {(200, b"shop.example 200000")} and probes == [True]
+            version = 1
+            assert await post(app, b"a", bytes(65_535)) == (200, b"shop.example 65536")
+            version = 0
+            assert (await post(app, b"a", bytes(65_536)))[0] == 503
+
+    asyncio.run(main())
+
+
+def test_only_a_request_that_was_held_waits_for_an_overloaded_owner(service: str) -> None:
+    overloaded = [web.Response(status=503, headers={"Mesh-Refused": "overloaded"}) for _ in range(2)]
+    responses = [refusal(), overloaded[0], refusal(), overloaded[1], web.Response()]
+
+    async def main() -> None:
+        async with sender(service, AsyncMock(side_effect=responses)) as app:
+            assert [(await post(app, b"a"))[0] for _ in range(2)] == [503, 200]
+
+    asyncio.run(main())
+
+
+def test_idle_timeout_ends_neither_a_slow_upload_nor_a_quiet_stream(service: str) -> None:
+    async def owner(request: web.BaseRequest) -> web.StreamResponse:
+        if request.method == "OPTIONS":
+            return refusal()
+        body, response = await request.read(), web.StreamResponse()
+        await response.prepare(request)
+        await response.write(await asyncio.sleep(2.5, body))
+        return response
+
+    async def main() -> None:
+        async with sender(service, owner, idle_timeout=2) as app:
+            assert await post(app, *[b"a"] * 25, pause=0.1) == (200, b"a" * 25)
+
+    asyncio.run(main())
+
+
+def test_slow_client_gets_all_that_a_lost_owner_has_sent(service: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    """The owner sends a part, and responds to no probe after the first. A third probe shows that the second has failed."""
+    monkeypatch.setattr("meshkit.asgi._relay.Relay._has_left", lambda *_: True)
+    monkeypatch.setattr("meshkit.asgi._endpoints._WATCH_S", 0.3)
+    probes, is_lost, has_ended, sent = count(), asyncio.Event(), asyncio.Event(), list[Message]()
+
+    async def owner(request: web.BaseRequest) -> web.StreamResponse:
+        response = web.StreamResponse()
+        if request.method != "OPTIONS":
+            await response.prepare(request)
+            await response.write(b"part")
+        elif (number := next(probes)) == 0:
+            return refusal()
+        elif number == 2:
+            is_lost.set()
+        await has_ended.wait()
+        return response
+
+    async def send(message: Message) -> None:
+        if "body" in message:
+            await is_lost.wait()
+            sent.append(message)
+
+    async def main() -> None:
+        async with sender(service, owner) as app:
+            incoming = asyncio.Queue[Message]()
+            incoming.put_nowait({"type": "http.request"})
+            await app(scope_of("/a"), incoming.get, send)
+            has_ended.set()
+
+    asyncio.run(main())
+    assert [(message["body"], message["more_body"]) for message in sent] == [(b"part", True)]
+
+
+def test_receiver_passes_an_upload_on_only_along_a_newer_route(service: str) -> None:
+    async def owner(request: web.BaseRequest) -> web.Response:
+        await request.read()
+        return refusal() if request.method == "OPTIONS" else web.Response(text=request.headers["Mesh-Route"])
+
+    async def main() -> None:
+        async with sender(service, owner, hold=0.1), aio.Client() as admin, ClientSession() as client:
+            (peer,) = [peer async for peer in admin.iter_peers() if peer.service == service and peer.labels]
+            fence = Token(0, 0).fence()
+            for status in (200, 503):
+                hop = {"Mesh-Hop": "2", "Mesh-Namespace": f"{service};2", "Mesh-Peer": peer.id, "Mesh-Route": fence}
+                async with client.post(f"http://{peer.endpoints[0]}/a", data=bytes(70_000), headers=hop) as response:
+                    assert response.status == status
+                    fence = await response.text()
+
+    asyncio.run(main())

@@ -1,0 +1,212 @@
+"""The hop of `meshkit.asgi` between real servers: beside agents, proxies and the last release, and with difficult clients."""
+
+import os
+import re
+import signal
+import socket
+import subprocess
+import sys
+import threading
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, closing
+from hashlib import sha256
+from http.client import HTTPConnection, IncompleteRead
+from pathlib import Path
+from typing import Any
+
+import pytest
+from devmesh import PATIENCE, PROGRAMS, ROOT, DevMesh, run, wait_for
+from test_asgi import (
+    HOP,
+    UVICORN,
+    Pair,
+    Reply,
+    Service,
+    call,
+    is_closed,
+    pair,
+    shared,
+    stack,
+    start_late_savers,
+    start_pair,
+)
+
+from meshkit import Token, v1
+
+__all__ = ["pair", "shared", "stack"]
+
+LARGE = os.urandom(200_000)
+PREFLIGHT = ("Origin", "https://shop.example"), ("Access-Control-Request-Method", "POST")
+
+
+def connect(address: str, source: str = "127.0.0.1") -> closing[HTTPConnection]:
+    return closing(HTTPConnection(address, timeout=PATIENCE, source_address=(source, 0)))
+
+
+def reply_of(connection: HTTPConnection) -> Reply:
+    response = connection.getresponse()
+    return Reply(response.status, response.headers, response.read())
+
+
+def upload(address: str, body: bytes, headers: dict[str, str], source: str = "127.0.0.1") -> Any:
+    with connect(address, source) as connection:
+        connection.request("POST", "/digest/a", body, {"Host": "shop.example", **headers})
+        seen = reply_of(connection).json()
+    assert seen["sha256"] == sha256(body).hexdigest()
+    return seen
+
+
+def hop_to(service: Service, peer: str, token: Token) -> dict[str, str]:
+    names = {"Mesh-Namespace": f"{service.name};2", "Mesh-Peer": peer, "Mesh-Host": "inner.example"}
+    return {"Mesh-Hop": "2", "Mesh-Route": token.fence(), **names}
+
+
+def test_scheme_host_and_client_survive_forwarding(pair: Pair) -> None:
+    """uvicorn trusts the proxy headers of 127.0.0.1 only."""
+    claimed = {"X-Forwarded-Proto": "https", "X-Forwarded-For": "192.0.2.7"}
+    for address in (pair.owner, pair.other):
+        for source, scheme, client in [("127.0.0.1", "https", "192.0.2.7"), ("127.0.0.2", "http", "127.0.0.2")]:
+            seen = upload(address, b"", claimed, source)
+            assert (seen["url"], seen["client"][0]) == (f"{scheme}://shop.example/digest/a", client)
+
+
+def test_client_cannot_choose_its_address(pair: Pair) -> None:
+    owner, _ = pair.service.owner_and_other()
+    forged = {"Mesh-Client": "https 192.0.2.7 1", "X-Forwarded-For": "192.0.2.7", "Mesh-Host": "inner.example"}
+    port, hop = pair.service.peers()[owner], hop_to(pair.service, owner, Token(0, 0))
+    for address, headers in [(pair.other, {}), (pair.owner, dict([HOP])), (port, dict([HOP]))]:
+        seen = upload(address, b"", forged | headers, "127.0.0.2")
+        assert (seen["url"], seen["client"][0]) == ("http://shop.example/digest/a", "127.0.0.2")
+    assert call(pair.owner, "GET /digest/a", *(forged | hop).items()).status == 421
+    through_gateway = forged | hop | {"X-Forwarded-For": "192.0.2.7, 192.0.2.8"}
+    assert upload(port, b"", through_gateway)["client"][0] == "127.0.0.1"
+
+
+def test_chunked_get_keeps_its_body(pair: Pair) -> None:
+    with connect(pair.other) as connection:
+        connection.request("GET", "/digest/a", iter([b"a", LARGE]))
+        assert reply_of(connection).json()["sha256"] == sha256(b"a" + LARGE).hexdigest()
+
+
+def test_preflight_without_a_key_is_served_locally(pair: Pair) -> None:
+    assert len({call(address, "OPTIONS /", *PREFLIGHT).json() for address in (pair.owner, pair.other)}) == 2
+    assert call(pair.other, "OPTIONS /", PREFLIGHT[0]).status == 400
+
+
+def test_wrong_receiver_refuses_a_small_body_and_passes_a_large_one_on(pair: Pair) -> None:
+    _, other = pair.service.owner_and_other()
+    port, hop = pair.service.peers()[other], hop_to(pair.service, other, Token(0, 0))
+    for refusal in call(port, "POST /digest/a", *hop.items()), call(port, "OPTIONS /", HOP, ("Mesh-Namespace", "?")):
+        assert (refusal.status, refusal.headers["Mesh-Hop"]) == (421, "2")
+    seen = upload(port, LARGE, hop | {"Mesh-Client": "https 192.0.2.7 1", "X-Forwarded-For": "192.0.2.7"})
+    assert (seen["url"], seen["client"]) == ("https://inner.example/digest/a", ["192.0.2.7", 1])
+
+
+def test_paused_and_numerous_clients_delay_no_other_and_need_little_memory(pair: Pair, stack: ExitStack) -> None:
+    status = Path(f"/proc/{call(pair.other, 'OPTIONS /', *PREFLIGHT).json()}/status")
+
+    def peak_megabytes() -> int:
+        return int(re.findall(r"VmHWM:\s*(\d+)", status.read_text())[0]) >> 10
+
+    before = peak_megabytes()
+    for path in ["/zeros/a"] * 12 + ["/endless/a"] * 250:
+        connection = stack.enter_context(connect(pair.other))
+        connection.request("GET", path)
+        assert connection.getresponse().status == 200
+    for _ in range(12):
+        stack.enter_context(connect(pair.other)).request("POST", "/digest/a", LARGE, {"Content-Length": "9999999"})
+    upload(pair.other, bytes(100 << 20), {})
+    assert peak_megabytes() - before < 50
+
+
+def test_forwarded_work_ends_once_the_key_leaves_a_frozen_owner(
+    shared: DevMesh, tmp_path: Path, stack: ExitStack
+) -> None:
+    service, _, entry = start_pair(Service(shared, tmp_path, stack, 1))
+    frozen = upload(entry, b"", {})["pid"]
+    # Both would give up before `idle_timeout`.
+    stream, request = (stack.enter_context(closing(HTTPConnection(entry, timeout=50))) for _ in range(2))
+    stream.request("GET", "/endless/a")
+    request.request("PUT", "/block/a")
+    response = stream.getresponse()
+    wait_for(lambda: "block a" in service.events())
+    os.kill(frozen, signal.SIGSTOP)
+    with pytest.raises(IncompleteRead):
+        response.read()
+    assert reply_of(request).status == 502 and upload(entry, b"", {})["pid"] != frozen
+
+
+def free_address() -> str:
+    with socket.create_server(("127.0.0.1", 0)) as probe:
+        return f"127.0.0.1:{probe.getsockname()[1]}"
+
+
+def start_mesh(service: Service, programs: Path, command: str, *arguments: str) -> str:
+    """Starts an agent or a proxy, and returns its address."""
+    address = free_address()
+    words = [str(programs / "mesh"), command, "--listen", address, "--key", "path:2", *arguments]
+    paths = os.pathsep.join([str(Path(__file__).parent), *sys.path])
+    env = {"MESH_CONTEXT": str(service.mesh.context), "SERVICE": service.name, "STORE": str(service.folder)}
+    process = service.stack.enter_context(subprocess.Popen(words, env=os.environ | env | {"PYTHONPATH": paths}))
+    service.stack.callback(process.kill)
+    wait_for(lambda: not is_closed(address))
+    return address
+
+
+def test_stop_fails_no_upload_or_preflight(shared: DevMesh, tmp_path: Path, stack: ExitStack) -> None:
+    service = Service(shared, tmp_path, stack, 1)
+    leaving, staying = start_late_savers(service, 2)
+    owner, _ = service.owner_and_other()
+    address, port, token = leaving.address(), service.peers()[owner], service.shards()[0].token
+    entries = [staying.address(), start_mesh(service, PROGRAMS, "proxy", "--namespace", service.name)]
+    clients, done = stack.enter_context(ThreadPoolExecutor()), threading.Event()
+    stack.callback(done.set)
+
+    def load(entry: str) -> None:
+        while not done.wait(0.02):
+            upload(entry, LARGE, {})
+
+    assert {upload(entry, LARGE, {})["pid"] for entry in entries} == {leaving.process.pid}
+    loads = [clients.submit(load, entry) for entry in entries * 2]
+    leaving.process.terminate()
+    wait_for(lambda: call(address, "OPTIONS /", *PREFLIGHT).json() == staying.process.pid)
+    with connect(port) as slow:
+        hop = hop_to(service, owner, Token(token.mesh_epoch, token.shard_epoch))
+        slow.request("POST", "/digest/a", LARGE, hop | {"Content-Length": str(len(LARGE) + 1)})
+        wait_for(lambda: "Waiting for application shutdown" in leaving.log.read_text())
+        with pytest.raises(subprocess.TimeoutExpired):
+            leaving.process.wait(0.5)
+        assert not is_closed(port)
+        slow.send(b"x")
+        assert reply_of(slow).json()["sha256"] == sha256(LARGE + b"x").hexdigest()
+    leaving.process.wait(PATIENCE)
+    done.set()
+    for finished in loads:
+        finished.result()
+
+
+@pytest.mark.skipif("released" in os.environ.get("MESHKIT_MISSING", "").split(","), reason="needs released")
+def test_workers_and_agents_of_both_releases_reach_each_other(
+    shared: DevMesh, tmp_path: Path, stack: ExitStack
+) -> None:
+    service, released = Service(shared, tmp_path, stack, 1), tmp_path / "released"
+    released.mkdir()
+    run("tar", "-xzf", ROOT / "tests/released/0.3.0/python.tar.gz", "-C", released)
+    servers, entries = [service.start(UVICORN), service.start(UVICORN, PYTHONPATH=str(released))], []
+    for programs in (PROGRAMS, PROGRAMS / "released"):
+        upstream = free_address()
+        flags = ["--service", service.name, "--upstream", upstream, "--cache", "none"]
+        command = [sys.executable, "-m", "uvicorn", "--port", upstream.split(":")[1], "asgi_app:api"]
+        entries.append(start_mesh(service, programs, "agent", *flags, "--", *command))
+    entries += [server.address() for server in servers]
+    wait_for(lambda: len(service.peers()) == 4)
+    pids = set()
+    for peer in service.peers():
+        if wait_for(lambda: service.shards()[0].owner) != peer:
+            service.admin.move_shard(v1.MoveShardRequest(namespace=service.name, shard=0, to=peer))
+        wait_for(lambda: service.shards()[0].owner == peer)  # noqa: B023 - used at once
+        replies = [upload(entry, body, {}) for body in (b"small", LARGE) for entry in entries]
+        ((url, pid),) = {(seen["url"], seen["pid"]) for seen in replies}
+        assert url == "http://shop.example/digest/a"
+        pids.add(pid)
+    assert len(pids) == 4
