@@ -14,13 +14,15 @@ from devmesh import PATIENCE, ROOT, DevMesh, run, wait_for
 from recipe_fleet import Deployment, code_block, kill_servers
 from recipe_history import Crash, Write, violations
 
-KEYS = [f"k{number}" for number in range(24)]
 # Each of these programs prints the values in the named files, as one line of JSON for each file.
 READ_YJS = """const Y = require("yjs");
 for (const file of process.argv.slice(1)) {
   const document = new Y.Doc();
   Y.applyUpdate(document, fs.readFileSync(file));
   console.log(JSON.stringify(document.getArray("values")));
+}"""
+READ_CHAT = """for (const file of process.argv.slice(1)) {
+  console.log(JSON.stringify(JSON.parse(fs.readFileSync(file)).map(({ text }) => text)));
 }"""
 READ_DUCKDB = """import duckdb, json, sys
 for file in sys.argv[1:]:
@@ -33,10 +35,15 @@ class Store:
     reader: list[str]
     # The longest time for which an acknowledged write is only in memory, in seconds.
     unsaved: float = 0
+    keys: int = 24
+    # The keys that each instance must own after the scale-out to three. Only many keys spread evenly.
+    share: int = 1
 
 
 STORES = {
     "documents": Store("yjs", ["node", "-e", READ_YJS], unsaved=5),
+    "boards": Store("yjs", ["node", "-e", READ_YJS], unsaved=1, keys=100, share=25),
+    "chat": Store("json", ["node", "-e", READ_CHAT], keys=100, share=25),
     "notes": Store("json", ["awk", "1"]),
     "tenants": Store("duckdb", [".venv/bin/python", "-c", READ_DUCKDB]),
 }
@@ -59,10 +66,11 @@ class Trial:
             recipe = recipe.replace(old, new)
         service.name = name
         self.fleet, self._store = Deployment(service, recipe), STORES[name]
+        self._keys = [f"k{number}" for number in range(self._store.keys)]
         self._history = service.folder / "history.jsonl"
         self._crashes: list[Crash] = []
         service.wait_for_owners(self.fleet.start())
-        command = ["node", "clients/write.js", name, f"{HOST}:{self.fleet.port}", *KEYS]
+        command = ["node", "clients/write.js", name, f"{HOST}:{self.fleet.port}", *self._keys]
         with self._history.open("w") as output:
             self._clients = subprocess.Popen(command, cwd=self.fleet.folder, stdin=subprocess.PIPE, stdout=output)
         service.stack.callback(service.stack.enter_context(self._clients).kill)
@@ -77,8 +85,8 @@ class Trial:
 
         def has_all_clients() -> bool:
             assert self._clients.poll() is None, "the clients have exited"
-            latest = {(write.key, write.client): write.start for write in self.writes()}
-            return {key for key, _ in latest} == set(KEYS) and min(latest.values()) > start
+            latest = {(write.key, write.client): write.start for write in self.writes() if write.value}
+            return {key for key, _ in latest} == set(self._keys) and min(latest.values()) > start
 
         wait_for(has_all_clients)
 
@@ -90,15 +98,21 @@ class Trial:
         writes = [write for write in self.writes() if write.end > start]
         failed, slowest = sum(bool(one.error) for one in writes), max(one.end - one.start for one in writes)
         print(f"{start:.0f} {name}, {time.time() - start:.0f} s: {len(writes)} writes, {failed=}, {slowest=:.1f} s")
+        print("keys of each instance:", [len(self.fleet.keys_of(agent, self._keys)) for agent in self.fleet.agents])
 
     def wait_for_keys(self, agent: Agent) -> None:
         """Waits for the rebalancer, which takes a minute to fill a new instance."""
-        wait_for(lambda: self.fleet.keys_of(agent, KEYS), 60 + PATIENCE)
+        wait_for(lambda: self.fleet.keys_of(agent, self._keys), 60 + PATIENCE)
+
+    def wait_for_shares(self) -> None:
+        """Waits until all instances have their share of the keys at the same time."""
+        fleet, share = self.fleet, self._store.share
+        wait_for(lambda: all(len(fleet.keys_of(agent, self._keys)) >= share for agent in fleet.agents), 60 + PATIENCE)
 
     def crash(self, agent: Agent, kill: Callable[[Agent], None]) -> None:
         """Kills an agent or its servers, once it has keys."""
         self.wait_for_keys(agent)
-        keys, start = self.fleet.keys_of(agent, KEYS), time.time()
+        keys, start = self.fleet.keys_of(agent, self._keys), time.time()
         kill(agent)
         # With a process for each shard, the agent outlives its servers.
         if kill is kill_agent or not self.fleet.is_per_shard:
@@ -112,9 +126,9 @@ class Trial:
         assert self._clients.returncode == 0
         while self.fleet.agents:
             self.fleet.stop_oldest()
-        files = [f"data/{key}.{self._store.extension}" for key in KEYS]
+        files = [f"data/{key}.{self._store.extension}" for key in self._keys]
         lines = run(*self._store.reader, *files, cwd=self.fleet.folder).splitlines()
-        stored = dict(zip(KEYS, map(json.loads, lines), strict=True))
+        stored = dict(zip(self._keys, map(json.loads, lines), strict=True))
         return violations(self.writes(), stored, self._crashes, self._store.unsaved)
 
 
@@ -144,8 +158,9 @@ def test_recipe_keeps_acknowledged_writes_and_running_calls(service: Service, na
         trial = Trial(service, name, {})
         fleet = trial.fleet
         with trial.stage("scale-out"):
-            for agent in [fleet.start(), fleet.start()]:
-                trial.wait_for_keys(agent)
+            fleet.start()
+            fleet.start()
+            trial.wait_for_shares()
         with trial.stage("rolling deploy"):
             for _ in range(3):
                 fleet.start()
@@ -166,6 +181,8 @@ def test_recipe_keeps_acknowledged_writes_and_running_calls(service: Service, na
     ("name", "mistake", "harm"),
     [
         ("documents", {"--settle 3s": ""}, "lost: "),
+        ("boards", {"path:1": "query:board --no-key local"}, "not delivered"),
+        ("chat", {"query:room": "query:chat --no-key local"}, "not delivered"),
         ("notes", {"--cache none": "--cache none --streams POST"}, "Request timed out"),
         ("tenants", {"--per-shard": "--upstream 127.0.0.1:8081 --cache none", "{port}": "8081"}, "Could not set lock"),
     ],
@@ -175,5 +192,6 @@ def test_planted_mistake_in_a_recipe_is_caught(service: Service, name: str, mist
     trial = Trial(service, name, mistake)
     with trial.stage("deploy"):
         trial.fleet.start()
+        trial.wait_for_writes()
         trial.fleet.stop_oldest()
     assert harm in "\n".join(trial.finish())

@@ -3,12 +3,12 @@
 import { setTimeout as sleep } from "node:timers/promises";
 
 const [recipe, address, ...keys] = process.argv.slice(2);
-const { writers } = await import(`./${recipe}.js`);
+const { writers, PAUSE_MS = 1000 } = await import(`./${recipe}.js`);
 let writes = 0;
 
 async function keepWriting(key, client, write) {
   while (!process.stdin.readableEnded) {
-    await sleep(Math.random() * 1000);
+    await sleep(Math.random() * PAUSE_MS);
     const outcome = { key, client, value: `v${writes++}`, start: Date.now() / 1000, error: null };
     await write(outcome.value).catch((error) => {
       outcome.error = `${error} ${error.cause ?? ""}`;
@@ -17,9 +17,16 @@ async function keepWriting(key, client, write) {
   }
 }
 
+// Records a failed request that a client library would hide by reconnecting. It has no value.
+function fail(key, error) {
+  const now = Date.now() / 1000;
+  console.log(JSON.stringify({ key, value: "", start: now, end: now, error }));
+}
+
 process.stdin.resume();
 const loops = keys.map(async (key, index) => {
-  await Promise.all((await writers(address, key, index)).map((write, client) => keepWriting(key, client, write)));
+  const clients = await writers(address, key, index, (error) => fail(key, error));
+  await Promise.all(clients.map((write, client) => keepWriting(key, client, write)));
 });
 await Promise.all(loops);
 process.exit(0);
