@@ -185,7 +185,7 @@ pub(crate) async fn call(
     let (head, body) = request.map_err(|error| error.to_string())?.into_parts();
     let path = head.uri.path().to_owned();
     let response = client.send(address, head, body).await;
-    let response = response.map_err(|(SendError::NotSent(why) | SendError::Broken(why))| why)?;
+    let response = response.map_err(SendError::why)?;
     let status = response.status();
     let body = Limited::new(response.into_body(), 1_024).collect().await;
     let body = body.map(|body| body.to_bytes()).unwrap_or_default();

@@ -24,7 +24,10 @@ use api_client::{
 };
 use futures::future::BoxFuture;
 use http::{Request, Response};
-use tokio::time::{Instant, sleep};
+use tokio::{
+    sync::OnceCell,
+    time::{Instant, sleep},
+};
 use tower::{Layer, Service};
 
 pub use crate::http::{ByteBody, replay::Attempt as RequestBody, reply::Body as ResponseBody};
@@ -33,7 +36,7 @@ use crate::{
     custody::{Custody, KEYS, Limits, Purpose},
     http::tls::TlsOptions,
     metrics::Metrics,
-    options::Rules,
+    options::{REQUESTS_MAX, Rules},
     routing::{
         Call, Failure, Namespace, Outcome, Relay, Serve,
         exchange::{Detachable, Exchange},
@@ -59,7 +62,7 @@ pub struct Options {
     pub namespace: Option<String>,
     /// True if a request without a key is served here. By default, it gets 400.
     pub serves_keyless: bool,
-    /// The path that returns 200 until the peer begins to leave, and then 503. The default is `/readyz`.
+    /// The path that returns 200 once the peer can get shards, and 503 once it leaves. The default is `/readyz`.
     pub ready_path: Option<String>,
     /// The longest wait for a key's owner: 10 s.
     pub hold: Duration,
@@ -70,8 +73,10 @@ pub struct Options {
     pub settle: Duration,
     /// The time for which requests are still forwarded after the hand-over: 5 s.
     pub linger: Duration,
-    /// The longest wait for the start of a response: 60 s.
+    /// The longest wait from the end of a request to the start of its response: 60 s. gRPC calls keep their own deadlines.
     pub response_timeout: Duration,
+    /// The number of unanswered requests beyond which further ones get 503: 10,000. Open streams do not count.
+    pub max_requests: usize,
     /// If set, requests are forwarded over TLS, and this PEM file holds the authority to trust.
     pub tls_ca: Option<PathBuf>,
 }
@@ -91,6 +96,7 @@ impl Options {
             settle: Duration::ZERO,
             linger: Duration::from_secs(5),
             response_timeout: Duration::from_secs(60),
+            max_requests: REQUESTS_MAX.get(),
             tls_ca: None,
         }
     }
@@ -109,6 +115,8 @@ impl Options {
             reads: self.reads.iter().map(parse_rule).collect::<Result<_>>()?,
             streams: self.streams.iter().map(parse_rule).collect::<Result<_>>()?,
             takes_keyless: self.serves_keyless,
+            has_one_service: true,
+            requests_max: self.max_requests,
             hold: self.hold.min(LIMIT_MAX),
             drain: self.drain,
             response_timeout: self.response_timeout.min(LIMIT_MAX),
@@ -129,6 +137,8 @@ struct Shared {
     metrics: Arc<Metrics>,
     options: Options,
     is_ready: AtomicBool,
+    /// Set once the mesh can give this peer shards.
+    placeable: OnceCell<()>,
 }
 
 impl ShardLayer {
@@ -162,6 +172,7 @@ impl ShardLayer {
             metrics,
             options,
             is_ready: AtomicBool::new(true),
+            placeable: OnceCell::new(),
         })))
     }
 
@@ -272,6 +283,7 @@ where
         let (shared, inner) = (Arc::clone(&self.shared), self.inner.clone());
         Box::pin(async move {
             if shared.options.ready_path.as_deref() == Some(request.uri().path()) {
+                shared.placeable.get_or_init(|| shared.member.placeable()).await;
                 return Ok(readiness(shared.is_ready.load(Ordering::Relaxed)));
             }
             let mut handler = Handler { inner, error: None };
@@ -303,8 +315,11 @@ where
                 poll_fn(|cx| inner.poll_ready(cx)).await?;
                 inner.call(Request::from_parts(head, body)).await
             };
-            let response = exchange.wait_for(pin!(response)).await?.inspect_err(|_| exchange.end());
-            Ok::<_, Failure>(response.map(|response| exchange.pass(response)))
+            let response = exchange
+                .wait_for(pin!(response))
+                .await?
+                .inspect_err(|_| exchange.fail(true));
+            Ok::<_, Failure>(response.map(|response| exchange.pass(response.map(Box::pin))))
         });
         served.await?.map_err(|error| {
             self.error = Some(error);

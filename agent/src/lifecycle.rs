@@ -29,7 +29,7 @@ use crate::{
         sockets::Socket,
     },
     log,
-    options::{AgentOptions, MARGIN, NoKey, ProxyOptions, RoutingOptions},
+    options::{AgentOptions, MARGIN, ProxyOptions, RoutingOptions},
     process::{
         departure::Departure,
         duty::ServiceDuty,
@@ -65,11 +65,11 @@ fn set_up(options: &RoutingOptions) -> Result<(Signals, Arc<Admin>)> {
 
 /// Binds `--listen` on a thread of its own, so that no crowd of requests delays a heartbeat or a health check.
 fn bind(address: SocketAddr, options: &RoutingOptions) -> Result<Listener> {
-    options.rules(NoKey::Refuse)?;
+    options.rules()?;
     let requests = start_runtime("requests")
         .map_err(|error| Error::invalid(format!("cannot start a thread: {error}"), "raise `ulimit -u`"))?;
     let _runtime = requests.enter();
-    Listener::bind("--listen", address, options.tls.acceptor()?)
+    Listener::bind("--listen", address, options.tls.server()?)
 }
 
 fn start_runtime(name: &str) -> io::Result<Handle> {
@@ -111,7 +111,7 @@ pub async fn run_proxy(client: Client, options: ProxyOptions) -> Result<u8> {
     else {
         return Ok(0);
     };
-    let (rules, agents) = (routing.rules(NoKey::Refuse)?, http::client::Client::new(&routing.tls)?);
+    let (rules, agents) = (routing.rules()?, http::client::Client::new(&routing.tls)?);
     let relay = Arc::new(Relay::new(
         rules,
         router?,
@@ -169,7 +169,7 @@ struct Agent {
     options: Arc<AgentOptions>,
     client: Client,
     /// The client for forwarded requests.
-    peers: http::client::Client,
+    peers: Arc<http::client::Client>,
     namespace: Namespace,
     custody: Arc<Custody>,
     admin: Arc<Admin>,
@@ -225,8 +225,9 @@ impl Agent {
         let duty = ServiceDuty::new(&self.options, Arc::clone(service))?;
         service.start().await?;
         let own = own_address(&self.client, listener)?;
-        if let Some(upstream) = self.options.upstream.filter(|_| !own.ip().is_loopback()) {
-            let exposed = SocketAddr::new(own.ip(), upstream.port()).to_string();
+        let port = self.options.upstream.as_ref().and_then(|upstream| upstream.port_u16());
+        if let Some(port) = port.filter(|_| !own.ip().is_loopback()) {
+            let exposed = SocketAddr::new(own.ip(), port).to_string();
             if Check::Tcp.run(&service.upstream.client, &exposed).await.is_ok() {
                 tracing::warn!(
                     exposed,
@@ -287,7 +288,7 @@ impl Agent {
         upstreams: Arc<dyn Upstreams>,
     ) -> Result<(Arc<Relay>, Server)> {
         let relay = Arc::new(Relay::of_peer(
-            self.options.routing.rules(self.options.no_key)?,
+            self.options.rules()?,
             self.namespace.clone(),
             member.clone(),
             Arc::clone(&self.custody),
@@ -301,8 +302,13 @@ impl Agent {
 
     /// Serves until a signal comes or the peer fails. A second signal ends the hand-over.
     async fn serve_and_hand_over(&self, member: &Member, signals: &mut Signals) -> Result<()> {
-        self.admin.set_ready(true);
-        let failed = signals.or(member.wait()).await;
+        let serve = async {
+            // A deploy stops the next instance once this one is ready, and its shards should come here.
+            member.placeable().await;
+            self.admin.set_ready(true);
+            member.wait().await
+        };
+        let failed = signals.or(serve).await;
         self.admin.set_ready(false);
         if let Some(result) = failed {
             return result;

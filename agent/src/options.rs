@@ -1,13 +1,13 @@
 //! The flags of `mesh agent` and `mesh proxy`.
 
-use std::{net::SocketAddr, path::PathBuf, time::Duration};
+use std::{net::SocketAddr, num::NonZeroUsize, path::PathBuf, time::Duration};
 
 use api_client::{
     Error, Result,
     peer::{STOP_WITHIN, Shard},
 };
 use clap::{Args, ValueEnum};
-use http::Uri;
+use http::{Uri, uri::Authority};
 
 use crate::{
     duration::{duration, positive_duration},
@@ -19,6 +19,7 @@ use crate::{
 
 /// Added to the time limits that the flags give, for the agent's own work.
 pub(crate) const MARGIN: Duration = Duration::from_secs(5);
+pub(crate) const REQUESTS_MAX: NonZeroUsize = NonZeroUsize::new(10_000).unwrap();
 const NUMBERS_CHANGE: &str = "the command has {shard}, but the numbers of an elastic namespace change at each split";
 
 /// Arguments of `mesh agent`.
@@ -36,9 +37,9 @@ pub struct AgentOptions {
     /// The address for clients and other agents, such as 0.0.0.0:8080
     #[arg(long, value_name = "ADDRESS", required_unless_present = "per_shard")]
     pub(crate) listen: Option<SocketAddr>,
-    /// The address at which the command listens, such as 127.0.0.1:8081
-    #[arg(long, value_name = "ADDRESS", required_unless_present = "per_shard")]
-    pub(crate) upstream: Option<SocketAddr>,
+    /// The address at which the command listens, such as 127.0.0.1:8081 or http://localhost:8081
+    #[arg(long, value_name = "ADDRESS", required_unless_present = "per_shard", value_parser = upstream)]
+    pub(crate) upstream: Option<Authority>,
     /// The address at which others reach --listen [default: this machine's address toward the mesh]
     #[arg(long, value_name = "HOST:PORT", value_parser = api_input::address::bracket)]
     pub(crate) advertise: Option<String>,
@@ -46,6 +47,9 @@ pub struct AgentOptions {
     #[arg(long, value_name = "HOW", value_enum, default_value = "refuse")]
     #[arg(help_heading = "Routing")]
     pub(crate) no_key: NoKey,
+    /// Refuse further requests with 503 while the service has this many to answer; open streams do not count
+    #[arg(long, value_name = "N", default_value_t = REQUESTS_MAX, help_heading = "Routing")]
+    max_requests: NonZeroUsize,
     /// The way in which the service forgets a shard that it has lost; required for an exclusive namespace
     #[arg(long, value_name = "HOW", value_enum, help_heading = "Hand-over")]
     pub(crate) cache: Option<Cache>,
@@ -132,7 +136,7 @@ pub(crate) struct RoutingOptions {
     /// The time for which requests are still forwarded after SIGTERM and the hand-over
     #[arg(long, value_name = "DURATION", default_value = "5s", value_parser = duration, help_heading = "Shutdown")]
     pub linger: Duration,
-    /// The longest wait for the start of a response
+    /// The longest wait from the end of a request to the start of its response; gRPC calls keep their own deadlines
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = duration, help_heading = "Routing")]
     pub response_timeout: Duration,
     #[command(flatten)]
@@ -146,6 +150,9 @@ pub(crate) struct Rules {
     pub streams: Vec<RequestRule>,
     /// True if a request without a key is served here.
     pub takes_keyless: bool,
+    /// False in a proxy, and if each shard has a process.
+    pub has_one_service: bool,
+    pub requests_max: usize,
     pub hold: Duration,
     pub drain: Duration,
     pub response_timeout: Duration,
@@ -154,6 +161,15 @@ pub(crate) struct Rules {
 impl AgentOptions {
     pub(crate) fn namespace(&self) -> &str {
         self.namespace.as_ref().unwrap_or(&self.service)
+    }
+
+    pub(crate) fn rules(&self) -> Result<Rules> {
+        Ok(Rules {
+            takes_keyless: self.no_key == NoKey::Local,
+            has_one_service: !self.per_shard,
+            requests_max: self.max_requests.get(),
+            ..self.routing.rules()?
+        })
     }
 
     fn has_placeholder(&self, name: &str) -> bool {
@@ -246,7 +262,8 @@ impl RoutingOptions {
         self.stop_timeout.unwrap_or(STOP_WITHIN.max(self.drain + MARGIN))
     }
 
-    pub fn rules(&self, no_key: NoKey) -> Result<Rules> {
+    /// Returns the rules of a proxy.
+    pub fn rules(&self) -> Result<Rules> {
         let keys = Vec::from_iter(self.key.iter().filter_map(|text| text.to_str()?.parse().ok()));
         if keys.is_empty() {
             let hint = "name the key's place, such as --key path:2 for /orders/42";
@@ -256,7 +273,9 @@ impl RoutingOptions {
             keys,
             reads: self.reads.clone(),
             streams: self.streams.clone(),
-            takes_keyless: no_key == NoKey::Local,
+            takes_keyless: false,
+            has_one_service: false,
+            requests_max: 0,
             hold: self.hold,
             drain: self.drain,
             response_timeout: self.response_timeout,
@@ -280,6 +299,21 @@ pub(crate) enum Cache {
 pub(crate) enum NoKey {
     Refuse,
     Local,
+}
+
+fn upstream(text: &str) -> std::result::Result<Authority, &'static str> {
+    let parse = || {
+        let url = text.trim().trim_end_matches('/').parse::<Uri>().ok()?;
+        let authority = url
+            .authority()
+            .filter(|authority| !authority.host().is_empty() && !text.contains(['@', '?']))?;
+        match (url.scheme_str(), url.path(), authority.port()) {
+            (None | Some("http"), "" | "/", Some(_)) => Some(authority.clone()),
+            (Some("http"), "/", None) => format!("{authority}:80").parse().ok(),
+            _ => None,
+        }
+    };
+    parse().ok_or("give a host and a port without TLS or a path, such as 127.0.0.1:8081 or http://localhost:8081")
 }
 
 fn hooks_url(text: &str) -> std::result::Result<Uri, &'static str> {

@@ -95,6 +95,8 @@ enum Phase {
     Admitting,
     /// New work waits until only streams are left.
     Closing,
+    /// New work is admitted again, because one client would keep it waiting for long.
+    Reopened,
     /// The streams were cut. The service closes them, and settles.
     Settling,
     Ended(Verdict),
@@ -105,6 +107,8 @@ struct Gate {
     purpose: Purpose,
     phase: Phase,
     since: Duration,
+    /// A move reopens only once, so that no series of slow clients prevents it.
+    may_reopen: bool,
 }
 
 struct Work<C> {
@@ -112,6 +116,8 @@ struct Work<C> {
     /// The time of its client's last message.
     asked: Duration,
     kind: WorkKind,
+    /// True for an upload or download, whose pace its client sets.
+    is_transfer: bool,
     grant: Option<Grant>,
     /// True once its shard has stopped, so that no later work may share its grant.
     is_revoked: bool,
@@ -142,6 +148,8 @@ pub(super) struct Machine<C> {
     pub hand_over: Option<Range<Duration>>,
     /// The output: the work that must end now.
     pub cuts: Vec<C>,
+    /// The output: true if the work that waits at a gate should try again.
+    pub has_opened: bool,
 }
 
 fn ids(scope: &Scope) -> impl RangeBounds<WorkId> + use<> {
@@ -173,7 +181,7 @@ impl Gate {
     fn blocks(&self, slot: Slot, is_nested: bool) -> bool {
         self.scope.contains(&slot)
             && match self.phase {
-                Phase::Admitting | Phase::Ended(Verdict::Cancelled) => false,
+                Phase::Admitting | Phase::Reopened | Phase::Ended(Verdict::Cancelled) => false,
                 Phase::Closing => !is_nested || self.purpose != Purpose::Move,
                 Phase::Settling | Phase::Ended(Verdict::Finished | Verdict::Overdue) => true,
             }
@@ -191,6 +199,7 @@ impl<C> Machine<C> {
             gates: BTreeMap::new(),
             hand_over: None,
             cuts: Vec::new(),
+            has_opened: false,
         }
     }
 
@@ -212,6 +221,7 @@ impl<C> Machine<C> {
             began: now,
             asked: now,
             kind: WorkKind::Request,
+            is_transfer: false,
             grant,
             is_revoked: false,
             cutter: Some(cutter),
@@ -238,6 +248,10 @@ impl<C> Machine<C> {
         if let Some(work) = self.work.get_mut(&id).filter(|work| work.cutter.is_some()) {
             work.kind = kind;
         }
+    }
+
+    pub fn mark_transfer(&mut self, id: WorkId) {
+        self.work.entry(id).and_modify(|work| work.is_transfer = true);
     }
 
     /// Notes a message from a stream's client.
@@ -279,8 +293,13 @@ impl<C> Machine<C> {
             self.residues.insert(slot, residue);
         }
         // A gate must close before this client's next slow request.
-        let younger = self.gates.range(number..);
-        let waiting = younger.filter(|(_, gate)| gate.phase == Phase::Admitting && gate.scope.contains(&slot));
+        let waiting = self.gates.iter().filter(|(id, gate)| {
+            gate.scope.contains(&slot)
+                && match gate.phase {
+                    Phase::Admitting => number < **id,
+                    phase => phase == Phase::Reopened && work.began <= gate.since,
+                }
+        });
         for gate in Vec::from_iter(waiting.map(|(gate, _)| *gate)) {
             self.advance(now, gate);
         }
@@ -336,6 +355,7 @@ impl<C> Machine<C> {
                 purpose,
                 phase,
                 since: now,
+                may_reopen: purpose == Purpose::Move,
             },
         );
         self.next_id
@@ -343,6 +363,7 @@ impl<C> Machine<C> {
 
     pub fn remove_gate(&mut self, id: GateId) {
         self.gates.remove(&id);
+        self.has_opened = true;
     }
 
     /// Takes a gate through all phases that are over. Returns its verdict, once it has one.
@@ -351,12 +372,19 @@ impl<C> Machine<C> {
             let gate = self.gates.get(&id)?;
             let next = match gate.phase {
                 Phase::Admitting => self.after_admitting(now, gate, id)?,
+                Phase::Closing if gate.may_reopen && self.has_slow_client(now, gate) => Phase::Reopened,
                 Phase::Closing => self.after_closing(now, gate)?,
+                Phase::Reopened => self.after_reopened(now, gate)?,
                 Phase::Settling => self.after_settling(now, gate)?,
                 Phase::Ended(verdict) => return Some(verdict),
             };
             let gate = self.gates.get_mut(&id)?;
-            (gate.phase, gate.since) = (next, now);
+            gate.phase = next;
+            match next {
+                // The time limits of the closed gate still apply.
+                Phase::Reopened => (gate.may_reopen, self.has_opened) = (false, true),
+                _ => gate.since = now,
+            }
             if next == Phase::Settling {
                 let work = self.work.range_mut(ids(&gate.scope)).map(|(_, work)| work);
                 let streams = work.filter(|work| work.kind != WorkKind::Request);
@@ -393,20 +421,55 @@ impl<C> Machine<C> {
         (is_late || !self.has_residue(now, gate, until)).then_some(Phase::Closing)
     }
 
+    /// Returns the time until which a closed gate waits for a piece of work.
+    fn awaited_until(&self, gate: &Gate, work: &Work<C>) -> Duration {
+        work.cuttable_at(self.limits).unwrap_or(match &self.hand_over {
+            Some(time) if gate.purpose == Purpose::Move => {
+                time.end + work.began.min(gate.since).saturating_sub(time.start)
+            }
+            _ => gate.since + self.limits.drain,
+        })
+    }
+
+    /// Returns true if a piece of work cancels the move of a gate that has closed.
+    fn cancels(&self, now: Duration, gate: &Gate, work: &Work<C>) -> bool {
+        let may_stay = gate.purpose == Purpose::Move && self.hand_over.is_none();
+        may_stay && work.kind == WorkKind::Request && now >= self.awaited_until(gate, work)
+    }
+
+    /// Returns the work that began before a gate's phase.
+    fn earlier_work(&self, gate: &Gate) -> impl Iterator<Item = &Work<C>> {
+        let work = self.work.range(ids(&gate.scope)).map(|(_, work)| work);
+        work.filter(|work| work.began <= gate.since)
+    }
+
+    /// Returns true if a gate that has closed waits for a slow transfer, or for a request that its client has cancelled.
+    fn has_slow_client(&self, now: Duration, gate: &Gate) -> bool {
+        let is_slow = |work: &Work<C>| {
+            (work.is_transfer || work.kind == WorkKind::Ambiguous) && now < self.awaited_until(gate, work)
+        };
+        (now >= gate.since + SLOW && self.earlier_work(gate).any(is_slow))
+            || (now < gate.since + self.limits.drain
+                && self.has_residue(now + SLOW, gate, |residue| residue.busy_until))
+    }
+
     fn after_closing(&self, now: Duration, gate: &Gate) -> Option<Phase> {
-        let (drain, is_move) = (self.limits.drain, gate.purpose == Purpose::Move);
         for (_, work) in self.work.range(ids(&gate.scope)) {
-            let awaited_until = match (work.cuttable_at(self.limits), &self.hand_over) {
-                (Some(cuttable), _) => cuttable,
-                (None, Some(time)) if is_move => time.end + work.began.min(gate.since).saturating_sub(time.start),
-                (None, None) if is_move && now >= gate.since + drain => return Some(Phase::Ended(Verdict::Cancelled)),
-                (None, _) => gate.since + drain,
-            };
-            if now < awaited_until {
+            if self.cancels(now, gate, work) {
+                return Some(Phase::Ended(Verdict::Cancelled));
+            }
+            if now < self.awaited_until(gate, work) {
                 return None;
             }
         }
         Some(Phase::Settling)
+    }
+
+    fn after_reopened(&self, now: Duration, gate: &Gate) -> Option<Phase> {
+        match self.earlier_work(gate).any(|work| self.cancels(now, gate, work)) {
+            true => Some(Phase::Ended(Verdict::Cancelled)),
+            false => (!self.has_slow_client(now, gate)).then_some(Phase::Closing),
+        }
     }
 
     fn after_settling(&self, now: Duration, gate: &Gate) -> Option<Phase> {

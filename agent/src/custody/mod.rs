@@ -34,7 +34,7 @@ pub(crate) struct Custody {
     pub limits: Limits,
     started: Instant,
     machine: Mutex<Machine<oneshot::Sender<()>>>,
-    /// Changes whenever a gate is removed or a shard stops.
+    /// Changes whenever a gate opens or a shard stops.
     changes: watch::Sender<()>,
     /// Set once the peer has joined.
     pub serving: OnceLock<Serving>,
@@ -96,6 +96,9 @@ impl Custody {
         let mut machine = self.machine.lock();
         let result = event(&mut machine, self.started.elapsed());
         machine.cuts.drain(..).for_each(|cutter| _ = cutter.send(()));
+        if std::mem::take(&mut machine.has_opened) {
+            self.changes.send_replace(());
+        }
         result
     }
 
@@ -232,6 +235,11 @@ impl Work {
         self.custody.apply(|machine, _| machine.classify(self.id, kind));
     }
 
+    /// Notes that it is an upload or a download.
+    pub fn mark_transfer(&self) {
+        self.custody.apply(|machine, _| machine.mark_transfer(self.id));
+    }
+
     /// Returns the function to call for each message from its client.
     pub fn message_recorder(&self) -> impl Fn() + Send + Sync + use<> {
         let (custody, id) = (Arc::clone(&self.custody), self.id);
@@ -268,6 +276,5 @@ impl Gate {
 impl Drop for Gate {
     fn drop(&mut self) {
         self.custody.apply(|machine, _| machine.remove_gate(self.id));
-        self.custody.changes.send_replace(());
     }
 }

@@ -1,34 +1,35 @@
 //! Pooled connections to the service and to other agents.
 
-use std::{
-    error::Error,
-    io,
-    task::{Context, Poll},
-    time::Duration,
-};
+use std::{error::Error, io, sync::Arc, time::Duration};
 
-use futures::future::BoxFuture;
-use http::{Request, Response, Uri, Version, header::HOST, request::Parts, uri::Scheme};
-use hyper::{body::Incoming, client::conn::http1};
-use hyper_util::{
-    client::legacy,
-    rt::{TokioExecutor, TokioTimer},
+use h2::Reason;
+use http::{
+    HeaderValue, Request, Response, StatusCode, Uri, Version,
+    header::{CONTENT_LENGTH, HOST, TRANSFER_ENCODING},
+    request::Parts,
+    uri::{Authority, PathAndQuery, Scheme},
 };
-use rustls_pki_types::ServerName;
+use http_body::Body as _;
+use http_body_util::Either as EitherBody;
+use hyper::{body::Incoming, client::conn::http1};
+use hyper_util::rt::TokioIo;
 use tokio::{net::TcpStream, time::timeout};
 use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
 
 use super::{
     headers,
-    pool::{IDLE_MAX, Pool},
+    http2::{self, Connections, Download, Seat},
+    pool::Pool,
     replay::Attempt,
     root_cause,
-    sockets::{Socket, Stream, Take},
+    sockets::{Socket, Stream, Take, keep_alive},
     tls::{TlsClient, TlsOptions},
 };
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// The calls on one HTTP/2 connection, if its server allows as many.
+const SHARED_CALLS_MAX: usize = 100;
 /// The read buffer of an HTTP/1.1 connection, which also limits a response's headers.
 const BUFFER_BYTES_MAX: usize = 128 * 1024;
 
@@ -38,9 +39,18 @@ pub(crate) enum SendError {
     NotSent(String),
     /// It may have had an effect.
     Broken(String),
+    /// The server has reset its HTTP/2 stream.
+    Reset(Reason),
 }
 
 impl SendError {
+    pub fn why(self) -> String {
+        match self {
+            Self::NotSent(why) | Self::Broken(why) => why,
+            Self::Reset(reason) => format!("the call was reset: {reason}"),
+        }
+    }
+
     fn not_sent(address: &str, error: &(dyn Error + 'static)) -> Self {
         Self::NotSent(format!("cannot connect to {address}: {}", root_cause(error)))
     }
@@ -50,52 +60,48 @@ impl SendError {
     }
 }
 
-type Sent = Result<Response<Incoming>, SendError>;
+type Sent = Result<Response<EitherBody<Incoming, Download>>, SendError>;
+type Transport = Stream<Either<TcpStream, Box<TlsStream<TcpStream>>>>;
 
-#[derive(Clone)]
 pub(crate) struct Client {
-    http1: Connector,
-    idle: Pool,
-    http2: legacy::Client<Connector, Attempt>,
+    tls: Option<TlsClient>,
+    take: Take,
+    connect_timeout: Duration,
+    idle: Arc<Pool<http1::SendRequest<Attempt>>>,
+    /// For the HTTP/2 calls whose request is complete.
+    shared: Connections,
+    /// For all others. An upload that the server does not read would use up the window of a shared connection.
+    single: Connections,
 }
 
 impl Client {
     /// Returns a client for the agent's own requests. They work even if clients have used up all sockets.
     /// The caller limits their time: a full listen queue shows a busy service, and not a failed one.
     pub fn own() -> Self {
-        Self::with(None, None, Socket::own, Duration::MAX)
+        Self {
+            take: Socket::own,
+            connect_timeout: Duration::MAX,
+            ..Self::plain()
+        }
     }
 
     pub fn plain() -> Self {
-        Self::with(None, None, Socket::outgoing, CONNECT_TIMEOUT)
+        Self {
+            tls: None,
+            take: Socket::outgoing,
+            connect_timeout: CONNECT_TIMEOUT,
+            idle: Pool::new(),
+            shared: Connections::new(SHARED_CALLS_MAX),
+            single: Connections::new(1),
+        }
     }
 
     /// Returns a client that uses TLS if the options name an authority.
-    pub fn new(tls: &TlsOptions) -> api_client::Result<Self> {
-        Ok(Self::with(
-            tls.client("http/1.1")?,
-            tls.client("h2")?,
-            Socket::outgoing,
-            CONNECT_TIMEOUT,
-        ))
-    }
-
-    fn with(http1: Option<TlsClient>, http2: Option<TlsClient>, take: Take, within: Duration) -> Self {
-        let mut builder = legacy::Client::builder(TokioExecutor::new());
-        builder.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_MAX);
-        Self {
-            http1: Connector {
-                tls: http1,
-                take,
-                within,
-            },
-            idle: Pool::default(),
-            http2: builder.http2_only(true).build(Connector {
-                tls: http2,
-                take,
-                within,
-            }),
-        }
+    pub fn new(tls: &TlsOptions) -> api_client::Result<Arc<Self>> {
+        Ok(Arc::new(Self {
+            tls: tls.client()?,
+            ..Self::plain()
+        }))
     }
 
     /// Sends a request to `host:port`, in the head's HTTP version. Rare steps are boxed, to keep this future small.
@@ -109,6 +115,11 @@ impl Client {
         if !head.headers.contains_key(HOST) {
             headers::set(&mut head.headers, HOST, address);
         }
+        // hyper would drop such a body of a GET.
+        if body.size_hint().exact().is_none() && !head.headers.contains_key(CONTENT_LENGTH) {
+            head.headers
+                .insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
+        }
         let mut request = Request::from_parts(head, body);
         loop {
             let (mut connection, is_reused) = match self.idle.take(address) {
@@ -117,8 +128,10 @@ impl Client {
             };
             match connection.try_send_request(request).await {
                 Ok(response) => {
-                    self.idle.put(address, connection);
-                    return Ok(response);
+                    if response.status() != StatusCode::SWITCHING_PROTOCOLS {
+                        self.idle.put_when_ready(address, connection);
+                    }
+                    return Ok(response.map(EitherBody::Left));
                 }
                 Err(mut error) => match error.take_message() {
                     Some(unsent) if is_reused => request = unsent,
@@ -130,8 +143,7 @@ impl Client {
     }
 
     async fn connect_http1(&self, address: &str) -> Result<http1::SendRequest<Attempt>, SendError> {
-        let stream = tower::Service::call(&mut self.http1.clone(), uri_of(address, "/")?).await;
-        let stream = stream.map_err(|error| SendError::not_sent(address, &error))?;
+        let stream = TokioIo::new(self.connect(address, "http/1.1").await?);
         let handshake = http1::Builder::new().max_buf_size(BUFFER_BYTES_MAX).handshake(stream);
         let (sender, connection) = handshake.await.map_err(|error| SendError::not_sent(address, &error))?;
         tokio::spawn(connection.with_upgrades());
@@ -139,52 +151,48 @@ impl Client {
     }
 
     async fn send_http2(&self, address: &str, mut head: Parts, body: Attempt) -> Sent {
-        head.uri = uri_of(address, head.uri.path_and_query().map_or("/", |target| target.as_str()))?;
-        head.headers.remove(HOST);
-        let response = self.http2.request(Request::from_parts(head, body)).await;
-        response.map_err(|error| match error.is_connect() {
-            true => SendError::not_sent(address, &error),
-            false => SendError::broken(address, &error),
-        })
-    }
-}
-
-fn uri_of(address: &str, target: &str) -> Result<Uri, SendError> {
-    let uri = Uri::builder().scheme(Scheme::HTTP).authority(address);
-    let uri = uri.path_and_query(target).build();
-    uri.map_err(|error| SendError::NotSent(format!("{address} is not an address: {error}")))
-}
-
-#[derive(Clone)]
-struct Connector {
-    tls: Option<TlsClient>,
-    take: Take,
-    within: Duration,
-}
-
-impl tower::Service<Uri> for Connector {
-    type Response = Stream<Either<TcpStream, Box<TlsStream<TcpStream>>>>;
-    type Error = io::Error;
-    type Future = BoxFuture<'static, io::Result<Self::Response>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, uri: Uri) -> Self::Future {
-        let Self { tls, take, within } = self.clone();
-        let connect = async move {
-            let socket = take().ok_or_else(|| io::Error::other("the limit of open files is reached"))?;
-            let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
-            let stream = TcpStream::connect((host, uri.port_u16().unwrap_or(80))).await?;
-            stream.set_nodelay(true)?;
-            let Some(TlsClient { connector, name }) = tls else {
-                return Ok(socket.carry(Either::Left(stream)));
-            };
-            let name = name.map_or_else(|| ServerName::try_from(host.to_owned()), Ok);
-            let stream = connector.connect(name.map_err(io::Error::other)?, stream).await?;
-            Ok(socket.carry(Either::Right(Box::new(stream))))
+        let host = head
+            .headers
+            .remove(HOST)
+            .and_then(|host| Authority::try_from(host.as_bytes()).ok());
+        let mut uri = std::mem::take(&mut head.uri).into_parts();
+        (uri.scheme, uri.authority) = (Some(Scheme::HTTP), host.or_else(|| address.parse().ok()));
+        uri.path_and_query.get_or_insert(PathAndQuery::from_static("/"));
+        head.uri = Uri::from_parts(uri).map_err(|error| SendError::not_sent(address, &error))?;
+        let connections = if body.is_whole() { &self.shared } else { &self.single };
+        let seat = match connections.find(address) {
+            Some(seat) => seat,
+            None => Box::pin(self.connect_http2(address, connections)).await?,
         };
-        Box::pin(async move { timeout(within, connect).await? })
+        match seat.send(head, body).await {
+            Ok(response) => Ok(response.map(EitherBody::Right)),
+            Err(error) if http2::is_unprocessed(&error) => Err(SendError::not_sent(address, &error)),
+            Err(error) => {
+                Err(http2::reset_of(&error).map_or_else(|| SendError::broken(address, &error), SendError::Reset))
+            }
+        }
+    }
+
+    async fn connect_http2(&self, address: &str, connections: &Connections) -> Result<Seat, SendError> {
+        let seat = connections.open(address, self.connect(address, "h2").await?).await;
+        seat.map_err(|error| SendError::not_sent(address, &error))
+    }
+
+    /// Opens a connection for one protocol, by its ALPN name.
+    async fn connect(&self, address: &str, protocol: &str) -> Result<Transport, SendError> {
+        let connect = async {
+            let socket = (self.take)().ok_or_else(|| io::Error::other("the limit of open files is reached"))?;
+            let authority: Authority = address.parse().map_err(io::Error::other)?;
+            let host = authority.host().trim_matches(['[', ']']);
+            let stream = TcpStream::connect((host, authority.port_u16().unwrap_or(80))).await?;
+            stream.set_nodelay(true)?;
+            keep_alive(&stream);
+            io::Result::Ok(socket.carry(match &self.tls {
+                Some(tls) => Either::Right(Box::new(Box::pin(tls.connect(host, protocol, stream)).await?)),
+                None => Either::Left(stream),
+            }))
+        };
+        let connected = async { timeout(self.connect_timeout, connect).await? }.await;
+        connected.map_err(|error| SendError::not_sent(address, &error))
     }
 }

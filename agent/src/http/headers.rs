@@ -3,8 +3,10 @@
 use std::fmt::Display;
 
 use http::{
-    HeaderMap, HeaderName, HeaderValue,
-    header::{CONNECTION, CONTENT_TYPE, COOKIE, HOST, TE, TRANSFER_ENCODING, UPGRADE},
+    HeaderMap, HeaderName, HeaderValue, Method,
+    header::{
+        ACCESS_CONTROL_REQUEST_METHOD, CONNECTION, CONTENT_TYPE, COOKIE, HOST, ORIGIN, TE, TRANSFER_ENCODING, UPGRADE,
+    },
     request::Parts,
 };
 
@@ -20,6 +22,9 @@ pub(crate) const NAMESPACE: HeaderName = HeaderName::from_static("mesh-namespace
 pub(crate) const PEER: HeaderName = HeaderName::from_static("mesh-peer");
 pub(crate) const OWNER: HeaderName = HeaderName::from_static("mesh-owner");
 pub(crate) const REFUSED: HeaderName = HeaderName::from_static("mesh-refused");
+pub(crate) const CLIENT_HOST: HeaderName = HeaderName::from_static("mesh-host");
+pub(crate) const ROUTE: HeaderName = HeaderName::from_static("mesh-route");
+const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 static HOP_BY_HOP: [HeaderName; 5] = [
     CONNECTION,
@@ -28,6 +33,13 @@ static HOP_BY_HOP: [HeaderName; 5] = [
     HeaderName::from_static("keep-alive"),
     HeaderName::from_static("proxy-connection"),
 ];
+
+/// The connection on which a client's request has come.
+#[derive(Clone)]
+pub(crate) struct Origin {
+    pub address: HeaderValue,
+    pub is_tls: bool,
+}
 
 /// Sets a header. Ids, endpoints and numbers are always valid values.
 pub(crate) fn set(headers: &mut HeaderMap, name: HeaderName, value: impl Display) {
@@ -46,6 +58,20 @@ pub(crate) fn is_grpc_cancellation(fields: &HeaderMap) -> bool {
     fields.get("grpc-status").is_some_and(|code| code == "1" || code == "4")
 }
 
+/// Returns true for the statuses of gRPC that blame the server, as 5xx does.
+pub(crate) fn is_grpc_failure(fields: &HeaderMap) -> bool {
+    let code = fields.get("grpc-status").map(HeaderValue::as_bytes);
+    matches!(code, Some(b"2" | b"4" | b"13" | b"14" | b"15"))
+}
+
+/// Returns true for a browser's question before a request from another origin. It lacks that request's headers and cookies.
+pub(crate) fn is_preflight(head: &Parts) -> bool {
+    head.method == Method::OPTIONS
+        && [ORIGIN, ACCESS_CONTROL_REQUEST_METHOD]
+            .iter()
+            .all(|name| head.headers.contains_key(name))
+}
+
 pub(crate) fn is_event_stream(headers: &HeaderMap) -> bool {
     headers
         .get(CONTENT_TYPE)
@@ -57,16 +83,19 @@ pub(crate) fn is_websocket(headers: &HeaderMap) -> bool {
     upgrade.is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"))
 }
 
-/// Removes the headers that describe only one connection (RFC 9110, section 7.6.1). An upgrade to WebSocket stays.
+/// Removes the headers that describe only one connection (RFC 9110, section 7.6.1). An upgrade to WebSocket and `TE: trailers` stay.
 pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) {
+    if !headers.keys().any(|name| name == TE || HOP_BY_HOP.contains(name)) {
+        return;
+    }
     let upgrades = is_websocket(headers);
     let listed = headers.get_all(CONNECTION).iter().flat_map(HeaderValue::to_str);
     let listed = listed.flat_map(|list| list.split(',')).map(str::trim);
-    let listed = listed.filter(|name| !name.eq_ignore_ascii_case("keep-alive"));
+    let listed = listed.filter(|name| !name.eq_ignore_ascii_case("keep-alive") && !name.eq_ignore_ascii_case("te"));
     for name in Vec::from_iter(listed.flat_map(HeaderName::try_from)) {
         headers.remove(name);
     }
-    while let Some(name) = HOP_BY_HOP.iter().find(|name| headers.keys().any(|key| key == *name)) {
+    while let Some(name) = headers.keys().find(|name| HOP_BY_HOP.contains(name)).cloned() {
         headers.remove(name);
     }
     if headers.get(TE).is_some_and(|value| value != "trailers") {
@@ -96,9 +125,14 @@ pub(crate) fn add_http1_headers(head: &mut Parts) {
     }
 }
 
-/// Appends the client's address to `X-Forwarded-For`.
-pub(crate) fn add_client(headers: &mut HeaderMap, client: HeaderValue) {
-    if headers.append(FORWARDED_FOR, client) {
+/// Appends the client's address to `X-Forwarded-For`. A gateway's `X-Forwarded-Proto` stays.
+pub(crate) fn add_origin(headers: &mut HeaderMap, origin: Origin) {
+    if origin.is_tls {
+        headers
+            .entry(FORWARDED_PROTO)
+            .or_insert(HeaderValue::from_static("https"));
+    }
+    if headers.append(FORWARDED_FOR, origin.address) {
         join(headers, FORWARDED_FOR, ", ");
     }
 }

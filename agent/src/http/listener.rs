@@ -17,7 +17,7 @@ use futures::FutureExt as _;
 use http::{HeaderValue, Request, Response};
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
-    rt::{TokioExecutor, TokioTimer},
+    rt::{TokioExecutor, TokioIo, TokioTimer},
     server::conn::auto::Builder,
 };
 use tokio::{
@@ -29,12 +29,17 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::{either::Either, sync::CancellationToken, task::TaskTracker};
 
 use super::{
+    headers::Origin,
+    http2::STREAM_BYTES_MAX,
     reply::Body,
-    sockets::{Socket, Take},
+    sockets::{Socket, Take, keep_alive},
+    tls::TlsServer,
 };
 
 /// Further connections are closed at once.
 const CONNECTIONS_MAX: usize = 30_000;
+/// The streams of one HTTP/2 connection. Its window has room for all, so that a paused one delays no other.
+const STREAMS_MAX: u32 = 4_000;
 const BACKLOG: u32 = 4_096;
 /// The time that a client has for the TLS handshake, and then for its first request.
 const FIRST_REQUEST_WITHIN: Duration = Duration::from_secs(30);
@@ -50,7 +55,7 @@ pub(crate) struct Listener {
     runtime: Handle,
     socket: TcpListener,
     pub address: SocketAddr,
-    tls: Option<TlsAcceptor>,
+    tls: Option<TlsServer>,
 }
 
 /// A listener that accepts.
@@ -61,7 +66,7 @@ pub(crate) struct Server {
 }
 
 impl Listener {
-    pub fn bind(flag: &str, address: SocketAddr, tls: Option<TlsAcceptor>) -> Result<Self> {
+    pub fn bind(flag: &str, address: SocketAddr, tls: Option<TlsServer>) -> Result<Self> {
         let bind = || {
             let socket = if address.is_ipv4() {
                 TcpSocket::new_v4()
@@ -69,6 +74,7 @@ impl Listener {
                 TcpSocket::new_v6()
             }?;
             socket.set_reuseaddr(true)?;
+            keep_alive(&socket);
             socket.bind(address)?;
             let socket = socket.listen(BACKLOG)?;
             Ok(Self {
@@ -84,10 +90,10 @@ impl Listener {
         })
     }
 
-    /// Passes each request to `handle`, with its client's IP address.
+    /// Passes each request to `handle`, with its origin.
     pub fn serve<H, F>(self, take: Take, handle: H) -> Server
     where
-        H: Fn(Request<Incoming>, Option<HeaderValue>) -> F + Clone + Send + 'static,
+        H: Fn(Request<Incoming>, Option<Origin>) -> F + Clone + Send + 'static,
         F: Future<Output = Response<Body>> + Send + 'static,
     {
         let server = Server::default();
@@ -110,8 +116,12 @@ impl Listener {
                                 }
                                 continue;
                             };
-                            let (tls, handle) = (self.tls.clone(), handle.clone());
+                            let (tls, handle) = (self.tls.as_ref().map(|tls| tls.borrow().clone()), handle.clone());
                             let client = HeaderValue::try_from(client.ip().to_canonical().to_string()).ok();
+                            let client = client.map(|address| Origin {
+                                address,
+                                is_tls: tls.is_some(),
+                            });
                             let handle = move |request| handle(request, client.clone());
                             own.connections
                                 .spawn(serve_connection((stream, socket), tls, own.closing.clone(), handle));
@@ -161,6 +171,11 @@ async fn serve_connection<F>(
     builder
         .http2()
         .timer(TokioTimer::new())
+        .max_concurrent_streams(STREAMS_MAX)
+        .max_pending_accept_reset_streams(STREAMS_MAX as usize)
+        .initial_stream_window_size(STREAM_BYTES_MAX)
+        .initial_connection_window_size(STREAMS_MAX * STREAM_BYTES_MAX)
+        .max_send_buf_size(STREAM_BYTES_MAX as usize)
         .keep_alive_interval(NEXT_REQUEST_WITHIN)
         .max_header_list_size(HEADER_BYTES_MAX);
     let is_used = Arc::new(AtomicBool::new(false));
@@ -169,7 +184,7 @@ async fn serve_connection<F>(
         mark.store(true, Ordering::Relaxed);
         handle(request).map(Ok::<_, Infallible>)
     });
-    let mut connection = pin!(builder.serve_connection_with_upgrades(socket.carry(stream), service));
+    let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(socket.carry(stream)), service));
     let stays_unused = async {
         sleep(FIRST_REQUEST_WITHIN).await;
         !is_used.load(Ordering::Relaxed)

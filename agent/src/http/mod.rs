@@ -1,7 +1,9 @@
 //! HTTP/1.1, HTTP/2, gRPC and WebSocket. Nothing here knows of shards.
 
 pub(crate) mod client;
+mod frames;
 pub(crate) mod headers;
+mod http2;
 pub(crate) mod listener;
 pub(crate) mod pipe;
 mod pool;
@@ -22,7 +24,7 @@ pub trait ByteBody: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send 
 
 impl<B: http_body::Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static> ByteBody for B {}
 
-fn boxed(body: impl ByteBody) -> BoxBody {
+pub(crate) fn boxed(body: impl ByteBody) -> BoxBody {
     body.map_err(Into::into).boxed_unsync()
 }
 

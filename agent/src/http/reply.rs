@@ -1,12 +1,13 @@
 //! The bodies of responses, and the responses that the agent writes itself.
 
 use std::{
+    collections::VecDeque,
     pin::Pin,
     task::{Context, Poll, Waker},
 };
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
+use h2::Reason;
 use http::{
     HeaderMap, HeaderName, HeaderValue, Response, StatusCode,
     header::{CONTENT_TYPE, RETRY_AFTER, X_CONTENT_TYPE_OPTIONS},
@@ -14,51 +15,52 @@ use http::{
 use http_body::{Body as _, Frame, SizeHint};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
-use super::{BoxBody, BoxError, ByteBody, boxed, headers, pipe::Pipe};
+use super::{BoxBody, BoxError, ByteBody, boxed, headers, http2, pipe::Pipe};
 
+const GRPC_CANCELLED: u8 = 1;
 const GRPC_INVALID_ARGUMENT: u8 = 3;
-const GRPC_DEADLINE_EXCEEDED: u8 = 4;
+const GRPC_PERMISSION_DENIED: u8 = 7;
+const GRPC_RESOURCE_EXHAUSTED: u8 = 8;
+const GRPC_INTERNAL: u8 = 13;
 const GRPC_UNAVAILABLE: u8 = 14;
 const GRPC_ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
 
-type Piece = Result<Frame<Bytes>, BoxError>;
+pub(crate) type Piece = Result<Frame<Bytes>, BoxError>;
 
 /// A response's body.
 #[derive(Default)]
 pub struct Body {
-    /// The part that is in memory already.
-    first: Option<Piece>,
-    rest: Option<Passed>,
-}
-
-/// The body of the service's or another agent's response.
-struct Passed {
-    source: BoxBody,
+    /// The part that is in memory already. Most short bodies have no other.
+    pub(crate) arrived: VecDeque<Piece>,
+    pub(crate) rest: Option<BoxBody>,
     is_grpc: bool,
-    /// Ends the body early.
-    cut: Option<BoxFuture<'static, ()>>,
 }
 
 impl Body {
-    /// Takes the source out, and returns it with a pipe that replaces it. `None` if all has arrived, as most short bodies have.
-    pub(crate) fn divert(&mut self) -> Option<(BoxBody, Pipe)> {
-        if self.size_hint().exact().is_some()
-            && let Poll::Ready(piece) = Pin::new(&mut *self).poll_frame(&mut Context::from_waker(Waker::noop()))
+    /// Takes a source's first data, if that has arrived, and the status that ends a gRPC call.
+    fn of(mut source: impl ByteBody + Unpin, is_grpc: bool) -> Self {
+        let pieces = if is_grpc {
+            2
+        } else {
+            usize::from(source.size_hint().exact().is_some())
+        };
+        let (mut arrived, mut is_ended) = (VecDeque::new(), source.is_end_stream());
+        while !is_ended
+            && arrived.len() < pieces
+            && let Poll::Ready(piece) = Pin::new(&mut source).poll_frame(&mut Context::from_waker(Waker::noop()))
         {
-            self.rest.take_if(|_| piece.is_none());
-            self.first = piece;
+            is_ended = !matches!(&piece, Some(Ok(frame)) if frame.is_data()) || source.is_end_stream();
+            arrived.extend(piece.map(|piece| piece.map_err(Into::into)));
         }
-        self.rest.take_if(|rest| rest.source.is_end_stream());
-        let source = &mut self.rest.as_mut()?.source;
-        let (pipe, body) = Pipe::new(source.size_hint().exact());
-        Some((std::mem::replace(source, boxed(body)), pipe))
+        let rest = (!is_ended).then(|| boxed(source));
+        Self { arrived, rest, is_grpc }
     }
 
-    /// Ends a forwarded body once `cut` resolves.
-    pub(crate) fn cut_at(&mut self, cut: impl Future<Output = ()> + Send + 'static) {
-        if let Some(rest) = &mut self.rest {
-            rest.cut = Some(Box::pin(cut));
-        }
+    /// Takes the rest out, and returns it with a pipe that replaces it.
+    pub(crate) fn divert(&mut self) -> Option<(BoxBody, Pipe)> {
+        let source = self.rest.as_mut()?;
+        let (pipe, body) = Pipe::new(source.size_hint().exact());
+        Some((std::mem::replace(source, boxed(body)), pipe))
     }
 }
 
@@ -68,63 +70,58 @@ impl http_body::Body for Body {
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Piece>> {
         let this = self.get_mut();
-        let (None, Some(Passed { source, is_grpc, cut })) = (&this.first, &mut this.rest) else {
-            return Poll::Ready(this.first.take());
+        let piece = match (this.arrived.pop_front(), &mut this.rest) {
+            (None, Some(rest)) => std::task::ready!(Pin::new(rest).poll_frame(cx)),
+            (piece, _) => piece,
         };
-        let why = match cut.as_mut().map(|cut| Pin::new(cut).poll(cx)) {
-            Some(Poll::Ready(())) => "the forwarding peer is stopping".to_owned(),
-            Some(Poll::Pending) | None => match std::task::ready!(Pin::new(source).poll_frame(cx)) {
-                Some(Err(error)) => format!("the response broke off: {}", super::root_cause(&*error)),
-                piece => return Poll::Ready(piece),
-            },
-        };
-        let last = match is_grpc {
-            true => Ok(Frame::trailers(grpc_status(GRPC_UNAVAILABLE, &why))),
-            false => Err(why.into()),
+        let Some(Err(error)) = piece else {
+            return Poll::Ready(piece);
         };
         this.rest = None;
-        Poll::Ready(Some(last))
+        let why = format!("the response broke off: {}", super::root_cause(&*error));
+        let code = error
+            .downcast_ref()
+            .and_then(http2::reset_of)
+            .map_or(GRPC_UNAVAILABLE, code_of);
+        Poll::Ready(Some(match this.is_grpc {
+            true => Ok(Frame::trailers(grpc_status(code, &why))),
+            false => Err(why.into()),
+        }))
     }
 
     fn is_end_stream(&self) -> bool {
-        self.first.is_none() && self.rest.iter().all(|rest| rest.source.is_end_stream())
+        self.arrived.is_empty() && self.rest.iter().all(BoxBody::is_end_stream)
     }
 
     fn size_hint(&self) -> SizeHint {
-        let first = match &self.first {
-            Some(Ok(frame)) => frame.data_ref().map_or(0, |data| data.len() as u64),
-            Some(Err(_)) => return SizeHint::new(),
-            None => 0,
-        };
-        let rest = self
-            .rest
-            .as_ref()
-            .map_or(Some(0), |rest| rest.source.size_hint().exact());
-        rest.map(|rest| SizeHint::with_exact(first + rest)).unwrap_or_default()
+        let arrived = self
+            .arrived
+            .iter()
+            .map(|piece| Some(piece.as_ref().ok()?.data_ref()?.len() as u64));
+        let length: Option<u64> = arrived
+            .chain(self.rest.iter().map(|rest| rest.size_hint().exact()))
+            .sum();
+        length.map(SizeHint::with_exact).unwrap_or_default()
     }
 }
 
 /// Prepares a response of the service or of another agent for the client.
-pub(crate) fn pass(mut response: Response<impl ByteBody>) -> Response<Body> {
+pub(crate) fn pass(mut response: Response<impl ByteBody + Unpin>) -> Response<Body> {
     headers::remove_hop_by_hop(response.headers_mut());
     // The sender of a forwarded request would repeat it.
     response.headers_mut().remove(headers::REFUSED);
     *response.version_mut() = http::Version::default();
     let is_grpc = headers::is_grpc(response.headers());
-    response.map(boxed).map(|source| Body {
-        first: None,
-        rest: Some(Passed {
-            source,
-            is_grpc,
-            cut: None,
-        }),
-    })
+    response.map(|source| Body::of(source, is_grpc))
 }
 
 /// Returns a response with one line of text.
 pub(crate) fn text(status: StatusCode, line: &str) -> Response<Body> {
-    let first = Some(Ok(Frame::data(format!("{line}\n").into())));
-    let mut response = Response::new(Body { first, rest: None });
+    let mut response = Response::new(Body::default());
+    response
+        .body_mut()
+        .arrived
+        .push_back(Ok(Frame::data(format!("{line}\n").into())));
     *response.status_mut() = status;
     let headers = response.headers_mut();
     headers.insert(CONTENT_TYPE, HeaderValue::from_static("text/plain; charset=utf-8"));
@@ -137,14 +134,30 @@ pub(crate) fn text(status: StatusCode, line: &str) -> Response<Body> {
 
 /// Returns an error in the client's protocol.
 pub(crate) fn error(status: StatusCode, why: &str, is_grpc: bool) -> Response<Body> {
-    if !is_grpc {
-        return text(status, why);
+    match status {
+        _ if !is_grpc => text(status, why),
+        StatusCode::BAD_REQUEST => grpc_error(GRPC_INVALID_ARGUMENT, why),
+        _ => grpc_error(GRPC_UNAVAILABLE, why),
     }
-    let code = match status {
-        StatusCode::BAD_REQUEST => GRPC_INVALID_ARGUMENT,
-        StatusCode::GATEWAY_TIMEOUT => GRPC_DEADLINE_EXCEEDED,
-        _ => GRPC_UNAVAILABLE,
-    };
+}
+
+/// Returns the response to a gRPC call that the service has reset.
+pub(crate) fn reset(reason: Reason) -> Response<Body> {
+    grpc_error(code_of(reason), &format!("the service has reset the call: {reason}"))
+}
+
+/// Returns the status that gRPC's protocol gives to a reset.
+fn code_of(reason: Reason) -> u8 {
+    match reason {
+        Reason::REFUSED_STREAM => GRPC_UNAVAILABLE,
+        Reason::CANCEL => GRPC_CANCELLED,
+        Reason::ENHANCE_YOUR_CALM => GRPC_RESOURCE_EXHAUSTED,
+        Reason::INADEQUATE_SECURITY => GRPC_PERMISSION_DENIED,
+        _ => GRPC_INTERNAL,
+    }
+}
+
+fn grpc_error(code: u8, why: &str) -> Response<Body> {
     let mut response = Response::new(Body::default());
     *response.headers_mut() = grpc_status(code, why);
     headers::set(response.headers_mut(), CONTENT_TYPE, "application/grpc");

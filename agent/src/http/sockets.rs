@@ -2,24 +2,25 @@
 
 use std::{
     io,
+    os::fd::AsFd,
     pin::Pin,
     sync::{
         LazyLock,
         atomic::{AtomicU64, Ordering},
     },
     task::{Context, Poll},
+    time::Duration,
 };
 
-use hyper::rt::{Read, ReadBufCursor, Write};
-use hyper_util::{
-    client::legacy::connect::{Connected, Connection},
-    rt::TokioIo,
+use rustix::{
+    net::sockopt,
+    process::{Resource, getrlimit},
 };
-use rustix::process::{Resource, getrlimit};
-use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Descriptors for the mesh's connections, health checks, hooks and files.
 const RESERVED: u64 = 128;
+const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(30);
 
 static BUDGET: LazyLock<u64> = LazyLock::new(|| {
     let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
@@ -50,7 +51,7 @@ impl Socket {
 
     pub(super) fn carry<T>(self, stream: T) -> Stream<T> {
         Stream {
-            io: TokioIo::new(stream),
+            io: stream,
             _socket: self,
         }
     }
@@ -67,25 +68,26 @@ impl Drop for Socket {
     }
 }
 
-/// A connection in the form that hyper needs, with its part of the budget.
+/// Makes the kernel end a quiet connection whose other machine has gone. Accepted sockets inherit it.
+pub(super) fn keep_alive(socket: &impl AsFd) {
+    sockopt::set_socket_keepalive(socket, true).ok();
+    sockopt::set_tcp_keepidle(socket, KEEP_ALIVE_EVERY).ok();
+    sockopt::set_tcp_keepintvl(socket, KEEP_ALIVE_EVERY).ok();
+}
+
+/// A connection, with its part of the budget.
 pub(super) struct Stream<T> {
-    io: TokioIo<T>,
+    io: T,
     _socket: Socket,
 }
 
-impl<T> Connection for Stream<T> {
-    fn connected(&self) -> Connected {
-        Connected::new()
-    }
-}
-
-impl<T: AsyncRead + Unpin> Read for Stream<T> {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: ReadBufCursor<'_>) -> Poll<io::Result<()>> {
+impl<T: AsyncRead + Unpin> AsyncRead for Stream<T> {
+    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.io).poll_read(cx, buffer)
     }
 }
 
-impl<T: AsyncWrite + Unpin> Write for Stream<T> {
+impl<T: AsyncWrite + Unpin> AsyncWrite for Stream<T> {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.io).poll_write(cx, bytes)
     }

@@ -64,7 +64,7 @@ impl Upstreams for Service {
 
 impl Service {
     pub fn new(options: &AgentOptions, custody: &Arc<Custody>) -> Arc<Self> {
-        let address = options.upstream.map(|address| address.to_string());
+        let address = options.upstream.as_ref().map(ToString::to_string);
         Arc::new(Self {
             upstream: Upstream::new(address.unwrap_or_default(), &options.health),
             custody: Arc::clone(custody),

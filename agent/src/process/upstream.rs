@@ -11,8 +11,6 @@ use crate::{
     http::client::Client,
 };
 
-/// Maximum number of requests that a process works on, including those whose client has left.
-const RUNNING_MAX: usize = 30_000;
 const CHECK_AT_START_EVERY: Duration = Duration::from_millis(25);
 
 /// The processes of an agent.
@@ -26,7 +24,6 @@ pub(crate) struct Upstream {
     /// The client for health checks and hooks.
     pub client: Client,
     pub requests: Client,
-    /// Each running request has a clone.
     pub progress: Arc<Progress>,
     health: HealthOptions,
 }
@@ -47,10 +44,6 @@ impl Upstream {
             progress: Arc::default(),
             health: health.clone(),
         })
-    }
-
-    pub fn has_room(&self) -> bool {
-        Arc::strong_count(&self.progress) <= RUNNING_MAX
     }
 
     /// Waits until a new process is healthy.

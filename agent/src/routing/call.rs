@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use h2::Reason;
 use http::{
-    Extensions, Method, Request, Response, Version,
+    Extensions, Method, Response, Version,
     header::{CONTENT_LENGTH, TRANSFER_ENCODING},
     request::Parts,
 };
@@ -43,10 +44,19 @@ pub(crate) struct Shape {
     /// True if a rule names it as a stream.
     pub is_stream: bool,
     is_get: bool,
-    response_timeout: Duration,
+    pub response_timeout: Duration,
 }
 
 impl Shape {
+    /// Returns the protocol toward the service and toward peers.
+    pub fn version(self) -> Version {
+        if self.is_grpc {
+            Version::HTTP_2
+        } else {
+            Version::HTTP_11
+        }
+    }
+
     /// Classifies the request by the start of its response.
     pub fn kind_of(self, response: &Response<Body>) -> WorkKind {
         match response.body().size_hint().exact() {
@@ -75,10 +85,16 @@ pub(crate) enum Failure {
     Invalid(String),
     /// It was forwarded to an agent that does not own its key.
     NotOwner,
+    /// It is another peer's question whether this one lives.
+    Probe,
+    /// The service works on too many requests already.
+    Overloaded,
     /// It has not reached a service.
     Refused(String),
     /// It may have had an effect.
     Broken(String),
+    /// The service has reset the gRPC call.
+    Reset(Reason),
     TimedOut,
 }
 
@@ -87,6 +103,7 @@ impl From<SendError> for Failure {
         match error {
             SendError::NotSent(why) => Self::Refused(why),
             SendError::Broken(why) => Self::Broken(why),
+            SendError::Reset(reason) => Self::Reset(reason),
         }
     }
 }
@@ -94,8 +111,7 @@ impl From<SendError> for Failure {
 pub(crate) type Outcome = Result<Response<Body>, Failure>;
 
 impl Call {
-    pub fn of(request: Request<Upload>, rules: &Rules) -> Result<Self, Failure> {
-        let (mut head, upload) = request.into_parts();
+    pub fn of(mut head: Parts, upload: Upload, rules: &Rules) -> Result<Self, Failure> {
         if head.method == Method::CONNECT {
             return Err(Failure::Invalid("the agent opens no tunnels".to_owned()));
         }
@@ -130,13 +146,10 @@ impl Call {
     /// Returns the head and the body for one attempt.
     pub fn attempt(&self) -> Result<(Parts, Attempt), Failure> {
         let body = self.upload.attempt();
-        let body = body.ok_or_else(|| Failure::Refused("the body is too large to be sent again".to_owned()))?;
+        let body =
+            body.ok_or_else(|| Failure::Refused("the body broke off, or is too large to be sent again".to_owned()))?;
         let mut head = self.head.clone();
-        head.version = if self.shape.is_grpc {
-            Version::HTTP_2
-        } else {
-            Version::HTTP_11
-        };
+        head.version = self.shape.version();
         Ok((head, body))
     }
 

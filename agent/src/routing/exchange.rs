@@ -7,17 +7,17 @@ use std::{
     time::Duration,
 };
 
-use futures::future::BoxFuture;
-use http::Response;
+use futures::future::{BoxFuture, FutureExt as _};
+use http::{HeaderMap, Response};
 use http_body::Body as _;
 use http_body_util::BodyExt as _;
 use hyper::upgrade::OnUpgrade;
 use tokio::{
     runtime::Handle,
-    time::{Instant, sleep, sleep_until, timeout},
+    time::{Instant, sleep_until, timeout},
 };
 
-use super::{Call, Failure, call::Shape, running::Running};
+use super::{Call, Failure, call::Shape, load::Carried, running::Running};
 use crate::{
     custody::{SLOW, WorkKind},
     health::Progress,
@@ -25,7 +25,7 @@ use crate::{
         BoxBody, ByteBody, headers,
         pipe::Pipe,
         replay::Upload,
-        reply::{self, Body},
+        reply::{self, Body, Piece},
         websocket,
     },
 };
@@ -37,39 +37,53 @@ pub(crate) struct Exchange {
     running: Running,
     shape: Shape,
     upload: Upload,
-    /// True once a gRPC response has had a message.
+    load: Carried,
+    /// True once the response has had data.
     has_message: bool,
+    /// The time from which a gRPC call without a message counts as a watch; `None` once it does, and for all else.
+    quiet_until: Option<Instant>,
+    /// True if the response has ended in a way that hides the end of the service's work.
+    is_cancelled: bool,
     progress: Option<Arc<Progress>>,
 }
 
 impl Exchange {
-    pub fn new(mut running: Running, call: &Call, progress: Option<Arc<Progress>>) -> Self {
-        if !call.is_backlog {
-            running.record_load();
-        }
-        if call.shape.is_stream {
-            running.classify(WorkKind::Expendable);
-        } else if call.shape.is_grpc {
-            call.upload.observe(running.work.message_recorder());
-        }
-        Self {
+    pub fn new(running: Running, call: &Call, progress: Option<Arc<Progress>>) -> Self {
+        let shape = call.shape;
+        let mut exchange = Self {
+            load: running.begin_load(call.is_backlog),
             running,
-            shape: call.shape,
+            shape,
             upload: call.upload.clone(),
             has_message: false,
+            quiet_until: shape.is_grpc.then(|| Instant::now() + shape.response_timeout),
+            is_cancelled: false,
             progress,
+        };
+        if shape.is_stream {
+            exchange.classify(WorkKind::Expendable);
         }
+        if shape.is_grpc && call.upload.is_open() {
+            let on_message = exchange.message_recorder();
+            call.upload.observe(move || on_message(true));
+        }
+        exchange
     }
 
-    /// Records that the service does not work on the request.
-    pub fn end(&mut self) {
-        self.running.work.is_ended = true;
+    /// Records that no response comes. Unless the request `is_ended`, the service may still work on it.
+    pub fn fail(&mut self, is_ended: bool) {
+        if !self.upload.has_failed() {
+            self.load.answered(true);
+        }
+        self.running.work.is_ended = is_ended;
     }
 
     /// Waits for the service, unless the request is cut first.
     pub async fn wait_for<T>(&mut self, mut next: impl Future<Output = T> + Unpin) -> Result<T, Failure> {
         loop {
-            let may_become_stream = self.shape.is_grpc && !self.has_message && self.upload.is_open();
+            // The request may yet prove to be a stream, or a slow upload.
+            let is_uploading = !self.has_message && self.upload.is_open();
+            let review_at = is_uploading.then(|| Instant::now() + SLOW / 4).or(self.quiet_until);
             tokio::select! {
                 biased;
                 () = self.running.until_cut() => {
@@ -80,17 +94,52 @@ impl Exchange {
                     return Err(Failure::Broken(CUT.to_owned()));
                 }
                 next = &mut next => return Ok(next),
-                () = async { Box::pin(sleep(SLOW / 4)).await }, if may_become_stream => self.classify_grpc(),
+                Some(()) = async { Box::pin(sleep_until(review_at?)).map(Some).await } => {
+                    if self.shape.is_grpc {
+                        self.classify_grpc();
+                    } else if self.upload.is_open() {
+                        self.running.work.mark_transfer();
+                    }
+                }
             }
         }
     }
 
     fn classify_grpc(&mut self) {
-        self.running.classify(match (self.upload.is_open(), self.has_message) {
+        self.quiet_until
+            .take_if(|until| self.has_message || *until <= Instant::now());
+        self.classify(match (self.upload.is_open(), self.has_message) {
             (true, true) => WorkKind::Stream,
-            (true, false) | (false, true) => WorkKind::Ambiguous,
-            (false, false) => WorkKind::Request,
+            (false, false) if self.quiet_until.is_some() => WorkKind::Request,
+            _ => WorkKind::Ambiguous,
         });
+    }
+
+    fn classify(&mut self, kind: WorkKind) {
+        self.running.classify(kind);
+        if self.has_messages() {
+            self.load.becomes_stream();
+        }
+    }
+
+    /// Returns true if the data consists of messages, unlike that of a download.
+    fn has_messages(&self) -> bool {
+        match self.running.kind {
+            WorkKind::Request => false,
+            WorkKind::Ambiguous => self.shape.is_grpc,
+            WorkKind::Stream | WorkKind::Expendable => true,
+        }
+    }
+
+    /// Returns the function to call for each message of a stream, with true for one from its client.
+    fn message_recorder(&self) -> impl Fn(bool) + Send + Sync + use<> {
+        let (on_question, count) = (self.running.work.message_recorder(), self.load.message_counter());
+        move |is_from_client| {
+            count();
+            if is_from_client {
+                on_question();
+            }
+        }
     }
 
     fn note_progress(&self) {
@@ -102,14 +151,16 @@ impl Exchange {
     /// Connects an upgraded client with the service.
     pub fn tunnel(mut self, client: OnUpgrade, service: OnUpgrade) {
         self.note_progress();
-        self.running.classify(WorkKind::Stream);
+        self.running.free_place();
+        self.load.answered(false);
+        self.classify(WorkKind::Stream);
         tokio::spawn(async move {
-            let drain = self.running.work.custody.limits.drain;
+            let (drain, on_message) = (self.running.work.custody.limits.drain, self.message_recorder());
             websocket::tunnel(
                 client,
                 service,
-                self.running.work.message_recorder(),
-                self.running.until_cut(),
+                on_message,
+                self.running.until_cut().map(|()| drain),
                 drain,
             )
             .await;
@@ -117,26 +168,58 @@ impl Exchange {
         });
     }
 
+    fn end(mut self) {
+        self.running.work.is_ended = !self.is_cancelled;
+    }
+
     /// Returns the response for the client. If its body is still to come, a task reads that.
-    pub fn pass(mut self, response: Response<impl ByteBody>) -> Response<Body> {
+    pub fn pass(mut self, response: Response<impl ByteBody + Unpin>) -> Response<Body> {
         self.note_progress();
+        self.running.free_place();
         let mut response = reply::pass(response);
-        match response.body_mut().divert() {
-            None if self.shape.is_grpc && headers::is_grpc_cancellation(response.headers()) => {}
-            None => self.end(),
-            Some((source, client)) => {
-                if !self.shape.is_grpc {
-                    self.running.classify(self.shape.kind_of(&response));
-                }
-                tokio::spawn(self.pump(source, client));
+        if !self.shape.is_grpc || response.status().is_server_error() {
+            self.load.answered(response.status().is_server_error());
+        } else if response.body().is_end_stream() {
+            self.note_status(response.headers());
+        }
+        response.body().arrived.iter().for_each(|piece| self.note_piece(piece));
+        let Some((source, client)) = response.body_mut().divert() else {
+            self.end();
+            return response;
+        };
+        if self.shape.is_grpc {
+            self.classify_grpc();
+        } else {
+            self.running.work.mark_transfer();
+            self.classify(self.shape.kind_of(&response));
+        }
+        tokio::spawn(self.pump(source, client));
+        response
+    }
+
+    fn note_piece(&mut self, piece: &Piece) {
+        self.note_progress();
+        match piece.as_ref().map(|frame| frame.trailers_ref()) {
+            Ok(Some(trailers)) => self.note_status(trailers),
+            Ok(None) => {
+                self.has_message = true;
+                self.load.answered(false);
+            }
+            Err(_) => {
+                self.is_cancelled = true;
+                self.fail(false);
             }
         }
-        response
+    }
+
+    fn note_status(&mut self, fields: &HeaderMap) {
+        self.is_cancelled = headers::is_grpc_cancellation(fields);
+        self.load.answered(headers::is_grpc_failure(fields));
     }
 
     /// Passes a body on to its end. If the client leaves, the rest is discarded.
     async fn pump(mut self, mut source: BoxBody, mut client: Pipe) {
-        let (mut left, mut is_cancelled) = (None, false);
+        let (mut left, count) = (None, self.load.message_counter());
         while !source.is_end_stream() {
             let patience = self.shape.patience(self.running.kind);
             let frame = tokio::select! {
@@ -147,16 +230,19 @@ impl Exchange {
                 } => return,
                 frame = self.wait_for(source.frame()) => frame,
             };
+            if let Ok(Some(piece)) = &frame {
+                self.note_piece(piece);
+            }
             let frame = match frame {
                 Ok(Some(Ok(frame))) => frame,
                 Ok(None) => break,
                 Ok(Some(Err(error))) => return client.finish(Err(error)),
                 Err(_) => return client.finish(Err(CUT.into())),
             };
-            self.note_progress();
-            is_cancelled = frame.trailers_ref().is_some_and(headers::is_grpc_cancellation);
-            if self.shape.is_grpc && frame.is_data() {
-                self.has_message = true;
+            if frame.is_data() && self.has_messages() {
+                count();
+            }
+            if frame.is_data() && self.shape.is_grpc {
                 self.classify_grpc();
             }
             if self.wait_for_room(&mut client).await.is_err() {
@@ -166,8 +252,7 @@ impl Exchange {
             // A body in this process may always be ready.
             tokio::task::coop::consume_budget().await;
         }
-        self.running.work.is_ended = !is_cancelled;
-        drop(self);
+        self.end();
         client.finish(Ok(()));
     }
 

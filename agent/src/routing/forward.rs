@@ -1,87 +1,179 @@
 //! Passes a request to another peer.
 
-use std::time::Duration;
+use std::{
+    future::pending,
+    pin::Pin,
+    sync::Arc,
+    task::{Context, Poll},
+    time::Duration,
+};
 
-use api_client::Route;
+use api_client::{Route, Router};
+use bytes::Bytes;
+use futures::future::{BoxFuture, FutureExt as _};
 use http::StatusCode;
-use tokio::time::{Instant, sleep, sleep_until};
+use http_body::{Body, SizeHint};
+use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
-use super::{Call, Failure, Outcome, Relay};
+use super::{Call, Failure, Outcome, Relay, hop::PROBE_EVERY};
 use crate::{
     custody::{WorkKind, ambiguous_max},
-    http::{headers, reply, websocket},
+    http::{
+        BoxBody, BoxError, boxed,
+        reply::{self, Piece},
+        websocket,
+    },
 };
 
 /// The time for which a read waits for a peer that is no longer a reader of its key.
 const READER_GRACE: Duration = Duration::from_secs(1);
+/// A pause of this length shows that the buffers hold no more of a lost peer's response.
+const BUFFERS_EMPTY: Duration = Duration::from_millis(250);
+const STOPPING: &str = "the forwarding peer is stopping";
+
+/// The reason why a forwarded response cannot go on.
+enum Cut {
+    Stopping,
+    /// The other peer has lost the key, and does not respond.
+    Lost,
+}
+
+fn endpoint_of(route: &Route) -> &str {
+    route.endpoints().first().map_or("", String::as_str)
+}
 
 impl Relay {
     pub(super) async fn forward(&self, call: &mut Call, key: &[u8], route: &Route) -> Outcome {
+        let (endpoint, version, shape) = (endpoint_of(route), call.shape.version(), call.shape);
+        let form = self.peers.form_of(endpoint, version).await?;
         let (mut head, body) = call.attempt()?;
-        headers::set(&mut head.headers, headers::HOP, 1);
-        headers::set(&mut head.headers, headers::NAMESPACE, &self.namespace);
-        headers::set(&mut head.headers, headers::PEER, route.peer());
-        if call.is_backlog {
-            headers::set(&mut head.headers, headers::BACKLOG, 1);
-        }
-        if call.is_nested {
-            headers::set(&mut head.headers, headers::NESTED, 1);
-        }
-        let endpoint = route.endpoints().first().map_or("", String::as_str);
-        // A frozen peer never responds. A live one has finished its requests before its shard moves.
+        self.peers.address(&mut head, call, route, form);
+        // A former owner that lives may have passed the request on.
         let abandoned = async {
-            let is_replaced = |now: &Route| {
-                let still_reads = route.is_reader() && now.readers().iter().any(|reader| reader.id() == route.peer());
-                now.peer() != route.peer() && !still_reads
-            };
-            let mut current = self.router.owner(key).ok();
-            while !current.as_ref().is_some_and(is_replaced) {
-                self.router.route_changed(key, current.as_ref()).await;
-                current = self.router.owner(key).ok();
+            until_replaced(&self.router, key, route).await;
+            match route.is_reader() {
+                true => sleep(READER_GRACE).await,
+                false => self.peers.until_silent(endpoint, version).await,
             }
-            sleep(if route.is_reader() {
-                READER_GRACE
-            } else {
-                self.rules.drain
-            })
-            .await;
         };
         let mut response = tokio::select! {
             biased;
-            response = self.agents.send(endpoint, head, body) => response?,
-            () = self.closing.cancelled(), if call.shape.is_stream => {
-                return Err(Failure::Broken("the forwarding peer is stopping".to_owned()));
-            }
+            response = self.peers.client.send(endpoint, head, body) => response?,
+            () = self.closing.cancelled(), if shape.is_stream => return Err(Failure::Broken(STOPPING.to_owned())),
             () = abandoned => return Err(Failure::Broken(format!("peer {} lost the key before it responded", route.peer()))),
         };
-        if response.status() == StatusCode::MISDIRECTED_REQUEST && response.headers().contains_key(headers::REFUSED) {
-            return Err(Failure::NotOwner);
-        }
+        self.peers.check(endpoint, &response)?;
+        let drain = self.rules.drain;
         if let Some(client) = call
             .upgrade()
             .filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS)
         {
-            let (server, closing) = (hyper::upgrade::on(&mut response), self.closing.clone());
+            let cut = self
+                .cut(call, key, route, Some(Duration::ZERO))
+                .map(move |cut| match cut {
+                    Cut::Stopping => drain,
+                    Cut::Lost => BUFFERS_EMPTY,
+                });
             self.tunnels.spawn(websocket::tunnel(
                 client,
-                server,
-                || {},
-                closing.cancelled_owned(),
-                self.rules.drain,
+                hyper::upgrade::on(&mut response),
+                |_| {},
+                cut,
+                drain,
             ));
         }
         let mut response = reply::pass(response);
-        let spared = match call.shape.kind_of(&response) {
-            WorkKind::Request => return Ok(response),
-            WorkKind::Ambiguous => ambiguous_max(self.rules.drain),
-            WorkKind::Stream => self.rules.drain,
-            WorkKind::Expendable => Duration::ZERO,
+        let spared = match shape.kind_of(&response) {
+            WorkKind::Request => None,
+            WorkKind::Ambiguous => Some(ambiguous_max(drain)),
+            WorkKind::Stream => Some(drain),
+            WorkKind::Expendable => Some(Duration::ZERO),
         };
-        let (closing, spared_until) = (self.closing.clone(), Instant::now() + spared);
-        response.body_mut().cut_at(async move {
-            closing.cancelled().await;
-            sleep_until(spared_until).await;
+        let rest = &mut response.body_mut().rest;
+        *rest = rest.take().map(|source| {
+            boxed(Forwarded {
+                source,
+                cut: Some(self.cut(call, key, route, spared)),
+                pause: None,
+            })
         });
         Ok(response)
+    }
+
+    /// Resolves when a response must end. A stop of this peer spares it up to an age, or for good.
+    fn cut(&self, call: &Call, key: &[u8], route: &Route, spared: Option<Duration>) -> BoxFuture<'static, Cut> {
+        let (closing, spared_until) = (self.closing.clone(), spared.map(|spared| Instant::now() + spared));
+        let (router, peers, version) = (self.router.clone(), Arc::clone(&self.peers), call.shape.version());
+        let (key, route) = (key.to_vec(), route.clone());
+        Box::pin(async move {
+            let stopping = async {
+                let Some(spared_until) = spared_until else {
+                    return pending().await;
+                };
+                closing.cancelled().await;
+                sleep_until(spared_until).await;
+            };
+            let lost = async {
+                until_replaced(&router, &key, &route).await;
+                peers.until_silent(endpoint_of(&route), version).await;
+            };
+            tokio::select! {
+                biased;
+                () = stopping => Cut::Stopping,
+                () = lost => Cut::Lost,
+            }
+        })
+    }
+}
+
+/// Resolves once a key has another peer. It looks at intervals, so that a change of the map does not wake every stream.
+async fn until_replaced(router: &Router, key: &[u8], route: &Route) {
+    let is_replaced = |now: Route| {
+        let still_reads = route.is_reader() && now.readers().iter().any(|reader| reader.id() == route.peer());
+        now.peer() != route.peer() && !still_reads
+    };
+    loop {
+        sleep(PROBE_EVERY).await;
+        if router.owner(key).is_ok_and(is_replaced) {
+            return;
+        }
+    }
+}
+
+/// The body of another peer's response.
+struct Forwarded {
+    source: BoxBody,
+    /// `None` once the peer is lost. A slow client still gets all that it has sent.
+    cut: Option<BoxFuture<'static, Cut>>,
+    pause: Option<Pin<Box<Sleep>>>,
+}
+
+impl Body for Forwarded {
+    type Data = Bytes;
+    type Error = BoxError;
+
+    fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Piece>> {
+        match self.cut.as_mut().map(|cut| cut.poll_unpin(cx)) {
+            Some(Poll::Ready(Cut::Stopping)) => return Poll::Ready(Some(Err(STOPPING.into()))),
+            Some(Poll::Ready(Cut::Lost)) => self.cut = None,
+            Some(Poll::Pending) | None => {}
+        }
+        let piece = Pin::new(&mut self.source).poll_frame(cx);
+        if piece.is_ready() || self.cut.is_some() {
+            self.pause = None;
+            return piece;
+        }
+        let pause = self.pause.get_or_insert_with(|| Box::pin(sleep(BUFFERS_EMPTY)));
+        pause
+            .poll_unpin(cx)
+            .map(|()| Some(Err("the key's former owner does not respond".into())))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.source.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        self.source.size_hint()
     }
 }

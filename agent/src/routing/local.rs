@@ -18,11 +18,8 @@ use crate::{
 impl Serve for Option<Arc<dyn Upstreams + '_>> {
     async fn serve(&mut self, mut running: Running, call: &mut Call) -> Outcome {
         let key = running.claim.as_ref().zip(running.work.slot());
-        let upstream = self
-            .as_ref()
-            .and_then(|upstreams| upstreams.for_key(key))
-            .filter(|upstream| upstream.has_room());
-        let upstream = upstream.ok_or_else(|| Failure::Refused("the service is starting, or overloaded".to_owned()));
+        let upstream = self.as_ref().and_then(|upstreams| upstreams.for_key(key));
+        let upstream = upstream.ok_or_else(|| Failure::Refused("the service is starting".to_owned()));
         let attempt = upstream.and_then(|upstream| Ok((upstream, call.attempt()?)));
         let (upstream, (mut head, body)) = attempt.inspect_err(|_| running.work.is_ended = true)?;
         running.announce(&mut head.headers);
@@ -32,10 +29,7 @@ impl Serve for Option<Arc<dyn Upstreams + '_>> {
             let sent = exchange
                 .wait_for(pin!(upstream.requests.send(&upstream.address, head, body)))
                 .await?;
-            if let Err(SendError::NotSent(_)) = sent {
-                exchange.end();
-            }
-            let mut response = sent?;
+            let mut response = sent.inspect_err(|error| exchange.fail(matches!(error, SendError::NotSent(_))))?;
             let Some(client) = upgrade.filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS) else {
                 return Ok(exchange.pass(response));
             };

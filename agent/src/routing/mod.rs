@@ -6,6 +6,8 @@ mod call;
 pub(crate) mod exchange;
 mod forward;
 mod held;
+mod hop;
+mod load;
 mod local;
 pub(crate) mod running;
 
@@ -19,17 +21,21 @@ use std::{
 };
 
 use api_client::{Error, Result, Route, Router, peer::Member};
-use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header::CONNECTION};
+use http::{
+    HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header::CONNECTION, request::Parts,
+};
 use proto::v1::{GetNamespaceRequest, namespace::Ownership};
 use tokio::{
     sync::Semaphore,
-    time::{Instant, sleep, timeout},
+    time::{Instant, sleep, timeout, timeout_at},
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 pub(crate) use self::call::{Call, Failure, Outcome};
 use self::{
+    call::Shape,
     held::HeldRequest,
+    hop::Peers,
     running::{Access, Owner, Running},
 };
 use crate::{
@@ -37,7 +43,7 @@ use crate::{
     http::{
         ByteBody,
         client::Client,
-        headers,
+        headers::{self, Origin},
         replay::Upload,
         reply::{self, Body},
     },
@@ -47,6 +53,7 @@ use crate::{
 
 /// The time for the close frames of forwarded WebSockets.
 const CLOSE_PAUSE: Duration = Duration::from_millis(50);
+const OVERLOADED: &str = "the service has too many requests at once: add instances, or raise --max-requests";
 
 /// The service that gets the requests whose key this peer serves.
 pub(crate) trait Serve {
@@ -84,11 +91,10 @@ impl Namespace {
 
 pub(crate) struct Relay {
     router: Router,
-    namespace: String,
     rules: Rules,
     /// `None` in a proxy.
     owner: Option<Arc<Owner>>,
-    agents: Client,
+    peers: Arc<Peers>,
     turns: Semaphore,
     metrics: Arc<Metrics>,
     /// True once clients should move to another connection.
@@ -100,13 +106,12 @@ pub(crate) struct Relay {
 
 impl Relay {
     /// Returns the relay of a proxy, which forwards every request.
-    pub fn new(rules: Rules, router: Router, namespace: &str, agents: Client, metrics: Arc<Metrics>) -> Self {
+    pub fn new(rules: Rules, router: Router, namespace: &str, agents: Arc<Client>, metrics: Arc<Metrics>) -> Self {
         Self {
             router,
-            namespace: namespace.to_owned(),
             rules,
             owner: None,
-            agents,
+            peers: Peers::new(agents, namespace),
             turns: Semaphore::new(held::TURNS),
             metrics,
             is_leaving: AtomicBool::new(false),
@@ -121,15 +126,11 @@ impl Relay {
         namespace: Namespace,
         member: Member,
         custody: Arc<Custody>,
-        agents: Client,
+        agents: Arc<Client>,
         metrics: Arc<Metrics>,
     ) -> Self {
         custody.serving.set(member.serving()).ok();
-        let owner = Owner {
-            member,
-            custody,
-            token_texts: Default::default(),
-        };
+        let owner = Owner::new(member, custody, rules.requests_max);
         Self {
             owner: Some(Arc::new(owner)),
             ..Self::new(rules, namespace.router, &namespace.name, agents, metrics)
@@ -180,38 +181,25 @@ impl Relay {
     pub async fn handle(
         &self,
         request: Request<impl ByteBody>,
-        client: Option<HeaderValue>,
+        origin: Option<Origin>,
         local: &mut impl Serve,
     ) -> Response<Body> {
         let (began, version, is_grpc) = (Instant::now(), request.version(), headers::is_grpc(request.headers()));
-        let metrics = &self.metrics;
-        let request = request.map(|body| Upload::new(body, is_grpc));
-        let upload = request.body().clone();
-        let outcome = self.route(request, client, local).await;
-        if version < Version::HTTP_2 && matches!(outcome, Err(Failure::NotOwner)) {
-            // An unread body would reset the connection, and the sender could not know that it may try again.
-            timeout(self.rules.hold, Box::pin(upload.discard())).await.ok();
-        }
-        let mut response = outcome.unwrap_or_else(|failure| {
-            let (counter, status, why) = match failure {
-                Failure::Invalid(why) => (&metrics.invalid, StatusCode::BAD_REQUEST, why),
-                Failure::Refused(why) => (&metrics.refused, StatusCode::SERVICE_UNAVAILABLE, why),
-                Failure::Broken(why) => (&metrics.failed, StatusCode::BAD_GATEWAY, why),
-                Failure::TimedOut => {
-                    let why = "the service has not responded in time".to_owned();
-                    (&metrics.failed, StatusCode::GATEWAY_TIMEOUT, why)
+        let (head, body) = request.into_parts();
+        let upload = Upload::new(body, is_grpc, version < Version::HTTP_2);
+        let mut response = match self.route(head, upload.clone(), origin, local).await {
+            Ok(response) => response,
+            Err(Failure::Probe) => return hop::refusal(),
+            Err(failure) => {
+                if version < Version::HTTP_2 && matches!(failure, Failure::NotOwner) {
+                    // With an unread body, each attempt of the sender would need a new connection.
+                    Box::pin(timeout(self.rules.hold, upload.read_ahead())).await.ok();
                 }
-                Failure::NotOwner => {
-                    metrics.redirected.inc();
-                    let mut response = reply::text(StatusCode::MISDIRECTED_REQUEST, "this peer does not serve the key");
-                    headers::set(response.headers_mut(), headers::REFUSED, "not_owner");
-                    return response;
-                }
-            };
-            counter.inc();
-            reply::error(status, &why, is_grpc)
-        });
-        metrics.duration.observe(began.elapsed().as_secs_f64());
+                self.report(failure, is_grpc)
+            }
+        };
+        upload.forget();
+        self.metrics.duration.observe(began.elapsed().as_secs_f64());
         let keeps_http1 = version < Version::HTTP_2 && response.status() != StatusCode::SWITCHING_PROTOCOLS;
         // hyper closes a connection with an unread body. Its client must not send the next request into it.
         if keeps_http1 && (upload.is_open() || self.is_leaving.load(Ordering::Relaxed)) {
@@ -222,21 +210,49 @@ impl Relay {
         response
     }
 
-    async fn route(&self, request: Request<Upload>, client: Option<HeaderValue>, local: &mut impl Serve) -> Outcome {
-        let is_forwarded = request.headers().contains_key(headers::HOP);
-        if is_forwarded && !self.is_receiver(request.headers()) {
-            return Err(Failure::NotOwner);
+    /// Counts a failure, and returns its response.
+    fn report(&self, failure: Failure, is_grpc: bool) -> Response<Body> {
+        let (metrics, error) = (&self.metrics, |status, why: &str| reply::error(status, why, is_grpc));
+        let (counter, response) = match failure {
+            Failure::Invalid(why) => (&metrics.invalid, error(StatusCode::BAD_REQUEST, &why)),
+            Failure::NotOwner | Failure::Probe => (&metrics.redirected, hop::refusal()),
+            Failure::Refused(why) => (&metrics.refused, error(StatusCode::SERVICE_UNAVAILABLE, &why)),
+            Failure::Overloaded => {
+                let mut response = error(StatusCode::SERVICE_UNAVAILABLE, OVERLOADED);
+                headers::set(response.headers_mut(), headers::REFUSED, "overloaded");
+                (&metrics.refused, response)
+            }
+            Failure::Broken(why) => (&metrics.failed, error(StatusCode::BAD_GATEWAY, &why)),
+            Failure::Reset(reason) => (&metrics.failed, reply::reset(reason)),
+            Failure::TimedOut => (
+                &metrics.failed,
+                error(StatusCode::GATEWAY_TIMEOUT, "the service has not responded in time"),
+            ),
+        };
+        counter.inc();
+        response
+    }
+
+    /// Returns the key that a request is routed by; `None` if any peer's service takes it.
+    fn routing_key(&self, head: &Parts) -> std::result::Result<Option<Vec<u8>>, String> {
+        match self.key_of(&head.uri, &head.headers)? {
+            None if self.rules.takes_keyless => Ok(None),
+            // Any process can answer it. If only keys have processes, its path chooses one.
+            None if headers::is_preflight(head) => Ok((!self.rules.has_one_service).then(|| head.uri.path().into())),
+            None => Err(self.missing_key()),
+            key => Ok(key),
         }
-        let mut call = Call::of(request, &self.rules)?;
-        if let Some(client) = client.filter(|_| !is_forwarded) {
-            headers::add_client(&mut call.head.headers, client);
+    }
+
+    async fn route(&self, mut head: Parts, upload: Upload, origin: Option<Origin>, local: &mut impl Serve) -> Outcome {
+        let hop = self
+            .peers
+            .receive(&mut head, self.owner.as_ref().map(|owner| owner.member.id()))?;
+        let (mut call, is_forwarded) = (Call::of(head, upload, &self.rules)?, hop.is_some());
+        if let Some(origin) = origin.filter(|_| !is_forwarded) {
+            headers::add_origin(&mut call.head.headers, origin);
         }
-        let key = self
-            .key_of(&call.head.uri, &call.head.headers)
-            .map_err(Failure::Invalid)?;
-        if key.is_none() && !self.rules.takes_keyless {
-            return Err(Failure::Invalid(self.missing_key()));
-        }
+        let key = self.routing_key(&call.head).map_err(Failure::Invalid)?;
         let key = key.as_deref();
         // The choice ignores whether this peer could serve the read, so that reads spread from a single entry point too.
         if let Some(key) = key.filter(|_| call.is_read && !is_forwarded)
@@ -251,6 +267,8 @@ impl Relay {
             (true, true) => Access::Read,
         };
         let (mut held, mut turn, arrived) = (None, None, Instant::now());
+        // Another peer's request goes no further, unless this peer has adopted it.
+        let mut is_adopted = false;
         loop {
             let retried = held.is_some().then(Instant::now);
             call.is_backlog |= retried > Some(arrived + SLOW);
@@ -275,9 +293,11 @@ impl Relay {
                     continue;
                 }
             };
-            let attempt = self.attempt(&mut call, key, running, is_forwarded, local);
+            let may_take = |route: &Route| hop.as_ref().is_none_or(|hop| is_adopted && hop.may_take(route));
+            let attempt = self.attempt(&mut call, key, running, may_take, local);
             let (why, tried) = match held::in_turn(turn.take(), pin!(attempt)).await {
-                (Err(Failure::Refused(_)), _) if is_forwarded => return Err(Failure::NotOwner),
+                // The requests that a move has held arrive together.
+                (Err(Failure::Overloaded), tried) if held.is_some() => (OVERLOADED.to_owned(), tried),
                 (Err(Failure::NotOwner), tried) => {
                     // A late refusal comes from an owner that has held the request until its shard left.
                     if let Some(held) = held.as_mut().filter(|_| retried.is_some_and(|at| at.elapsed() > SLOW)) {
@@ -289,6 +309,12 @@ impl Relay {
                 (Err(Failure::Refused(why)), tried) => (why, tried),
                 (outcome, _) => return outcome,
             };
+            if let Some(hop) = hop.as_ref().filter(|_| !is_adopted) {
+                if Box::pin(hop.may_return(&call.upload)).await {
+                    return Err(Failure::NotOwner);
+                }
+                is_adopted = true;
+            }
             if call.upload.attempt().is_some() {
                 turn = HeldRequest::ensure(&mut held, self)?
                     .next_turn(key, tried.as_ref())
@@ -300,20 +326,13 @@ impl Relay {
         }
     }
 
-    /// Returns true if a forwarded request is meant for this peer.
-    fn is_receiver(&self, headers: &HeaderMap) -> bool {
-        let is_for = |name, own: &str| headers.get(name).is_none_or(|meant| meant == own);
-        let is_for_this_peer = |owner: &Arc<Owner>| is_for(headers::PEER, owner.member.id());
-        is_for(headers::NAMESPACE, &self.namespace) && self.owner.iter().any(is_for_this_peer)
-    }
-
     /// Sends a request once. If it is refused, also returns the route that did not help.
     async fn attempt(
         &self,
         call: &mut Call,
         key: Option<&[u8]>,
         running: Option<Running>,
-        is_forwarded: bool,
+        may_take: impl Fn(&Route) -> bool,
         local: &mut impl Serve,
     ) -> (Outcome, Option<Route>) {
         let (owner, key) = (self.owner.as_ref(), key.unwrap_or_default());
@@ -325,7 +344,7 @@ impl Relay {
         let route = self.router.owner(key);
         let is_own = |route: &Route| owner.is_some_and(|owner| owner.member.id() == route.peer());
         let why = match &route {
-            Ok(to) if !is_forwarded && !is_own(to) => {
+            Ok(to) if may_take(to) && !is_own(to) => {
                 return (self.serve_at(call, key, to).await, route.ok());
             }
             Err(error) => error.detail(),
@@ -345,38 +364,45 @@ impl Relay {
         };
         (!matches!(
             outcome,
-            Err(Failure::NotOwner | Failure::Refused(_) | Failure::Broken(_))
+            Err(Failure::NotOwner | Failure::Overloaded | Failure::Refused(_) | Failure::Broken(_) | Failure::Reset(_))
         ))
         .then_some(outcome)
     }
 
-    async fn serve_here(&self, running: Running, call: &mut Call, local: &mut impl Serve) -> Outcome {
+    async fn serve_here(&self, mut running: Running, call: &mut Call, local: &mut impl Serve) -> Outcome {
+        if !running.take_place(call.shape.is_stream) {
+            return Err(Failure::Overloaded);
+        }
         let (upload, is_reader) = (call.upload.clone(), running.is_reader());
-        let outcome = self.within_timeout(&upload, pin!(local.serve(running, call))).await;
+        let outcome = within_timeout(call.shape, &upload, pin!(local.serve(running, call))).await;
         self.metrics.local.inc_by(u64::from(outcome.is_ok()));
         match outcome {
             Err(Failure::Broken(why)) if is_reader => Err(Failure::Refused(why)),
+            Err(Failure::Reset(reason)) if is_reader => Err(Failure::Refused(reason.to_string())),
             outcome => outcome,
         }
     }
 
     async fn serve_at(&self, call: &mut Call, key: &[u8], to: &Route) -> Outcome {
-        let upload = call.upload.clone();
+        let (shape, upload) = (call.shape, call.upload.clone());
         // Boxed, so that a request that is served here needs less memory.
         let forwarded = Box::pin(self.forward(call, key, to));
-        let outcome = self.within_timeout(&upload, forwarded).await;
+        let outcome = within_timeout(shape, &upload, forwarded).await;
         self.metrics.forwarded.inc_by(u64::from(outcome.is_ok()));
         outcome
     }
+}
 
-    /// Limits the wait for a response's start. An upload or a gRPC stream may go on for any time before it.
-    async fn within_timeout(&self, upload: &Upload, mut outcome: impl Future<Output = Outcome> + Unpin) -> Outcome {
-        loop {
-            match timeout(self.rules.response_timeout, &mut outcome).await {
-                Ok(outcome) => return outcome,
-                Err(_) if upload.is_open() => {}
-                Err(_) => return Err(Failure::TimedOut),
-            }
+/// Limits the time from a request's last data to the start of its response. A gRPC call has its own deadline, or is a watch.
+async fn within_timeout(shape: Shape, upload: &Upload, mut outcome: impl Future<Output = Outcome> + Unpin) -> Outcome {
+    if shape.is_grpc {
+        return outcome.await;
+    }
+    let mut since = Instant::now();
+    loop {
+        if let Ok(outcome) = timeout_at(since + shape.response_timeout, &mut outcome).await {
+            return outcome;
         }
+        since = upload.sent_at().filter(|sent| *sent > since).ok_or(Failure::TimedOut)?;
     }
 }

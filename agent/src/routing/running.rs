@@ -1,6 +1,12 @@
 //! The admission of a request to this peer's service, and the claims that it runs under.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+};
 
 use api_client::{
     peer::{Claim, Hold, Member, ReadClaim},
@@ -10,19 +16,26 @@ use http::{Extensions, HeaderMap, HeaderValue};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
+use super::load::{Carried, Load};
 use crate::{
     custody::{Custody, Refusal, SLOW, Work, WorkKind},
     http::headers,
 };
 
 const TOKEN_TEXTS_MAX: usize = 1_024;
+/// Maximum number of streams and responses under way, beside the requests of `--max-requests`.
+const STREAMS_MAX: usize = 30_000;
 
 /// The peer that serves requests here.
 pub(super) struct Owner {
     pub member: Member,
     pub custody: Arc<Custody>,
     /// The two headers of recent tokens, so that no request formats them again.
-    pub token_texts: Mutex<BTreeMap<Token, [Option<HeaderValue>; 2]>>,
+    token_texts: Mutex<BTreeMap<Token, [Option<HeaderValue>; 2]>>,
+    load: Load,
+    /// The requests that the service has not begun to answer, including those whose client has left.
+    unanswered: AtomicUsize,
+    unanswered_max: usize,
 }
 
 /// The claim that a request needs.
@@ -35,6 +48,17 @@ pub(super) enum Access {
 }
 
 impl Owner {
+    pub fn new(member: Member, custody: Arc<Custody>, unanswered_max: usize) -> Self {
+        Self {
+            load: Load::new(member.clone()),
+            member,
+            custody,
+            token_texts: Mutex::default(),
+            unanswered: AtomicUsize::new(0),
+            unanswered_max,
+        }
+    }
+
     /// Returns the right to serve one request.
     pub fn admit(self: &Arc<Self>, key: Option<&[u8]>, access: Access, is_nested: bool) -> Result<Running, Refusal> {
         let (member, namespace) = (&self.member, &self.custody.namespace);
@@ -57,6 +81,7 @@ impl Owner {
             read,
             reader,
             revoked: None,
+            has_place: false,
         })
     }
 }
@@ -72,9 +97,35 @@ pub(crate) struct Running {
     reader: Option<Hold<ReadClaim>>,
     /// The time at which this peer ceased to be a reader of the key.
     revoked: Option<Instant>,
+    /// True while it counts as unanswered.
+    has_place: bool,
+}
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        self.free_place();
+    }
 }
 
 impl Running {
+    /// Counts the request as unanswered. Returns false if the service has no room for it.
+    pub(super) fn take_place(&mut self, is_stream: bool) -> bool {
+        let owner = &self.owner;
+        self.has_place = !is_stream;
+        let unanswered = owner.unanswered.fetch_add(self.has_place.into(), Ordering::Relaxed);
+        // Each piece of work has a clone of the owner.
+        let streams = Arc::strong_count(owner).saturating_sub(unanswered);
+        let has_room = streams <= STREAMS_MAX && (is_stream || unanswered < owner.unanswered_max);
+        self.work.is_ended = !has_room;
+        has_room
+    }
+
+    pub(super) fn free_place(&mut self) {
+        if std::mem::take(&mut self.has_place) {
+            self.owner.unanswered.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+
     pub fn is_reader(&self) -> bool {
         self.reader.is_some()
     }
@@ -116,12 +167,10 @@ impl Running {
         }
     }
 
-    pub(super) fn record_load(&self) {
-        match (&self.read, &self.claim) {
-            (Some(read), _) => self.owner.member.record_read(read, 1),
-            (None, Some(claim)) => self.owner.member.record(claim, 1),
-            (None, None) => {}
-        }
+    pub(super) fn begin_load(&self, is_backlog: bool) -> Carried {
+        self.owner
+            .load
+            .begin(self.claim.as_ref(), self.read.as_ref(), is_backlog)
     }
 
     pub(super) fn classify(&mut self, kind: WorkKind) {

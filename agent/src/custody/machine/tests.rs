@@ -1,5 +1,7 @@
 //! Plays events in any order, beside a model of the service's real work.
 
+mod examples;
+
 use proptest::{collection::vec, prelude::*, sample::select};
 
 use super::*;
@@ -21,6 +23,7 @@ enum Event {
     Request(u64),
     Nested(u64),
     Message(usize),
+    Transfer(usize),
     Classify(usize, WorkKind),
     Respond(usize),
     Cancel(usize),
@@ -191,6 +194,11 @@ impl World {
                     self.machine.on_message(self.now, self.jobs[job].id);
                 }
             }
+            Event::Transfer(number) => {
+                if let Some(job) = self.pick(number) {
+                    self.machine.mark_transfer(self.jobs[job].id);
+                }
+            }
             Event::Classify(number, kind) => {
                 if let Some(job) = self.pick(number).map(|job| &mut self.jobs[job]) {
                     job.kind = if job.is_cut { job.kind } else { kind };
@@ -317,6 +325,7 @@ fn any_event() -> impl Strategy<Value = Event> {
         3 => (0..4usize, select(&KINDS[..])).prop_map(|(job, kind)| Event::Classify(job, kind)),
         2 => (0..3u64).prop_map(Event::Nested),
         2 => (0..4usize).prop_map(Event::Message),
+        2 => (0..4usize).prop_map(Event::Transfer),
         4 => (0..4usize).prop_map(Event::Respond),
         2 => (0..4usize).prop_map(Event::Cancel),
         6 => select(vec![10, 500, 1_000, 3_000, 9_000]).prop_map(Event::Wait),
@@ -350,129 +359,5 @@ fn model_catches_each_planted_bug() {
         Plant::NewestToken,
     ] {
         assert!(play_all_orders(Some(plant)).is_err(), "{plant:?}");
-    }
-}
-
-#[test]
-fn slow_request_stalls_no_other_key_and_its_cancelled_move_cuts_no_stream() {
-    let mut world = World::new(0, None);
-    world
-        .play(&[
-            Event::Request(1),
-            Event::Classify(0, WorkKind::Stream),
-            Event::Request(0),
-            Event::Move,
-        ])
-        .unwrap();
-    for _ in 0..11 {
-        world
-            .play(&[Event::Wait(1_000), Event::Request(1), Event::Respond(2)])
-            .unwrap();
-    }
-    assert_eq!(
-        (world.verdict(), world.jobs.len(), world.jobs[0].is_cut),
-        (Some(Verdict::Cancelled), 13, false)
-    );
-}
-
-#[test]
-fn overlapping_slow_requests_do_not_starve_a_move() {
-    let mut world = World::new(0, None);
-    world.play(&[Event::Request(0), Event::Move]).unwrap();
-    for _ in 0..2 {
-        world
-            .play(&[
-                Event::Wait(4_000),
-                Event::Request(0),
-                Event::Wait(4_000),
-                Event::Respond(0),
-            ])
-            .unwrap();
-    }
-    assert_eq!((world.verdict(), world.jobs.len()), (Some(Verdict::Finished), 2));
-}
-
-#[test]
-fn handler_that_began_before_the_move_is_spared_for_the_time_of_its_kind() {
-    for (kind, seconds) in [
-        (WorkKind::Expendable, 0),
-        (WorkKind::Stream, 10),
-        (WorkKind::Ambiguous, 18),
-    ] {
-        let mut world = World::new(0, None);
-        world
-            .play(&[
-                Event::Request(0),
-                Event::Classify(0, kind),
-                Event::Wait(12_000),
-                Event::Message(0),
-                Event::Move,
-            ])
-            .unwrap();
-        for _ in 0..seconds {
-            assert!(!world.jobs[0].is_cut, "{kind:?}");
-            world
-                .play(&[
-                    Event::Message(0),
-                    Event::Request(1),
-                    Event::Respond(1),
-                    Event::Wait(1_000),
-                ])
-                .unwrap();
-        }
-        assert_eq!(
-            (world.jobs[0].is_cut, world.jobs.len()),
-            (true, seconds + 1),
-            "{kind:?}"
-        );
-    }
-}
-
-#[test]
-fn request_that_a_stopping_peer_admits_gets_the_whole_stop_timeout() {
-    let mut world = World::new(0, None);
-    world
-        .play(&[
-            Event::Request(0),
-            Event::HandOver,
-            Event::Move,
-            Event::Wait(15_000),
-            Event::Request(0),
-            Event::Respond(0),
-            Event::Wait(24_000),
-        ])
-        .unwrap();
-    assert_eq!(world.verdict(), None);
-    world.play(&[Event::Nested(1), Event::Wait(1_000)]).unwrap();
-    assert_eq!((world.verdict(), world.jobs.len()), (Some(Verdict::Overdue), 3));
-}
-
-#[test]
-fn move_waits_for_the_last_message_of_a_stream_whose_client_has_left() {
-    let mut world = World::new(0, None);
-    world
-        .play(&[
-            Event::Request(0),
-            Event::Classify(0, WorkKind::Stream),
-            Event::Respond(0),
-            Event::Move,
-            Event::Wait(9_000),
-            Event::Request(0),
-            Event::Respond(0),
-        ])
-        .unwrap();
-    assert_eq!((world.verdict(), world.jobs.len()), (None, 2));
-    world.apply(Event::Wait(1_000)).unwrap();
-    assert_eq!(world.verdict(), Some(Verdict::Finished));
-}
-
-#[test]
-fn expired_residues_are_removed() {
-    let mut machine = World::new(1, None).machine;
-    for key in 0..10_000 {
-        let now = Duration::from_millis(10 * key);
-        let (id, _) = machine.admit(now, Some(key), None, false, 0).unwrap();
-        machine.finish(now, id, true);
-        assert!(machine.residues.len() < 300);
     }
 }

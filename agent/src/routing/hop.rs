@@ -1,0 +1,238 @@
+//! The headers of a request between two peers, and the probe that tells which of them a peer reads.
+
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
+
+use api_client::Route;
+use futures::future::{BoxFuture, FutureExt as _, Shared, ready};
+use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header::HOST, request::Parts};
+use parking_lot::Mutex;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::call::{Call, Failure};
+use crate::http::{
+    client::{CONNECT_TIMEOUT, Client, SendError},
+    headers,
+    replay::{Attempt, Upload},
+    reply::{self, Body},
+};
+
+const ONE: HeaderValue = HeaderValue::from_static("1");
+const TWO: HeaderValue = HeaderValue::from_static("2");
+const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+pub(super) const PROBE_EVERY: Duration = Duration::from_secs(1);
+/// The longest wait for the end of a body whose sender might be able to repeat it.
+const READ_AHEAD_MAX: Duration = Duration::from_millis(100);
+
+/// The form of a forwarded request.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Form {
+    /// It has the client's host. This suits release 0.3.0, and a server without middleware.
+    First,
+    /// It has the peer's host, for a sidecar that routes by it. A peer of the first form refuses its namespace.
+    Second,
+}
+
+#[derive(Clone)]
+enum Answer {
+    Reads(Form),
+    /// The peer takes no connection now. It may still finish its requests.
+    Closed(String),
+    Silent,
+}
+
+type Probe = (Instant, Shared<BoxFuture<'static, Answer>>);
+
+/// The peers of one namespace.
+pub(super) struct Peers {
+    pub client: Arc<Client>,
+    /// The namespace, as each form writes it.
+    namespace: [HeaderValue; 2],
+    /// The latest probe of each endpoint.
+    probes: Mutex<BTreeMap<String, Probe>>,
+}
+
+/// A request that another peer has sent.
+pub(super) struct Hop {
+    /// The fence of the sender's route, if the body may be too long to be sent again.
+    fence: Option<HeaderValue>,
+}
+
+impl Hop {
+    /// Returns true if the sender should find the owner. Otherwise this peer must, because only it has the body.
+    pub async fn may_return(&self, upload: &Upload) -> bool {
+        if self.fence.is_some() {
+            timeout(READ_AHEAD_MAX, upload.read_ahead()).await.ok();
+        }
+        self.fence.is_none() || upload.is_short()
+    }
+
+    /// Returns true if a route is newer than the sender's. Tokens never fall, so no request goes in a circle.
+    pub fn may_take(&self, route: &Route) -> bool {
+        self.fence.as_ref().is_some_and(|fence| *fence < route.token().fence())
+    }
+}
+
+impl Form {
+    fn of_refusal(headers: &HeaderMap) -> Self {
+        match headers.get(headers::HOP).is_some_and(|form| form == TWO) {
+            true => Self::Second,
+            false => Self::First,
+        }
+    }
+}
+
+impl Answer {
+    /// Returns the time for which requests rely on it. An upgrade causes no refusal that would correct it.
+    fn lifetime(&self) -> Duration {
+        Duration::from_secs(match self {
+            Self::Reads(Form::Second) => 3_600,
+            Self::Reads(Form::First) => 60,
+            Self::Closed(_) | Self::Silent => 0,
+        })
+    }
+}
+
+impl Peers {
+    pub fn new(client: Arc<Client>, namespace: &str) -> Arc<Self> {
+        Arc::new(Self {
+            client,
+            namespace: [namespace, &format!("{namespace};2")].map(|name| name.parse().unwrap_or(ONE)),
+            probes: Mutex::default(),
+        })
+    }
+
+    /// Turns a client's request into one for a peer.
+    pub fn address(&self, head: &mut Parts, call: &Call, to: &Route, form: Form) {
+        let fields = &mut head.headers;
+        fields.insert(headers::HOP, if form == Form::First { ONE } else { TWO });
+        fields.insert(headers::NAMESPACE, self.namespace[form as usize].clone());
+        headers::set(fields, headers::PEER, to.peer());
+        // The client then sets the endpoint as the host.
+        if (form == Form::Second || call.shape.is_grpc)
+            && let Some(host) = fields.remove(HOST)
+        {
+            fields.insert(headers::CLIENT_HOST, host);
+        }
+        if !to.is_reader() && !call.upload.is_short() {
+            headers::set(fields, headers::ROUTE, to.token().fence());
+        }
+        if call.is_backlog {
+            fields.insert(headers::BACKLOG, ONE);
+        }
+        if call.is_nested {
+            fields.insert(headers::NESTED, ONE);
+        }
+    }
+
+    /// Gives a peer's request its client's host again. Returns `None` for a client's request. A proxy has no `own_id`.
+    pub fn receive(&self, head: &mut Parts, own_id: Option<&str>) -> Result<Option<Hop>, Failure> {
+        let fields = &mut head.headers;
+        if fields.remove(headers::HOP).is_none() {
+            return Ok(None);
+        }
+        let (namespace, peer) = (fields.remove(headers::NAMESPACE), fields.remove(headers::PEER));
+        let is_for_this_peer = own_id.is_some_and(|own| peer.iter().all(|peer| peer == own));
+        match &namespace {
+            Some(name) if name == "?" => return Err(Failure::Probe),
+            name if is_for_this_peer && name.iter().all(|name| self.namespace.contains(name)) => {}
+            _ => return Err(Failure::NotOwner),
+        }
+        if let Some(host) = namespace.and(peer).and(fields.remove(headers::CLIENT_HOST)) {
+            if head.uri.authority().is_some() {
+                let mut uri = head.uri.clone().into_parts();
+                uri.authority = host.as_bytes().try_into().ok();
+                head.uri = Uri::from_parts(uri).map_err(|_| Failure::Invalid("the host is invalid".to_owned()))?;
+            }
+            fields.insert(HOST, host);
+        }
+        Ok(Some(Hop {
+            fence: fields.remove(headers::ROUTE),
+        }))
+    }
+
+    /// Fails if a peer's response says that its service has not seen the request.
+    pub fn check<B>(&self, endpoint: &str, response: &Response<B>) -> Result<(), Failure> {
+        match response.headers().get(headers::REFUSED) {
+            Some(_) if response.status() == StatusCode::MISDIRECTED_REQUEST => {
+                let answer = ready(Answer::Reads(Form::of_refusal(response.headers())))
+                    .boxed()
+                    .shared();
+                answer.clone().now_or_never();
+                self.probes.lock().insert(endpoint.to_owned(), (Instant::now(), answer));
+                Err(Failure::NotOwner)
+            }
+            Some(why) if why == "overloaded" => Err(Failure::Overloaded),
+            Some(_) | None => Ok(()),
+        }
+    }
+
+    pub async fn form_of(&self, endpoint: &str, version: Version) -> Result<Form, Failure> {
+        match self.probe(endpoint, version, Answer::lifetime).await {
+            Answer::Reads(form) => Ok(form),
+            Answer::Closed(why) => Err(Failure::Refused(why)),
+            Answer::Silent => Err(Failure::Refused(format!("the peer at {endpoint} does not respond"))),
+        }
+    }
+
+    /// Resolves once a peer is frozen or cut off.
+    pub async fn until_silent(&self, endpoint: &str, version: Version) {
+        while !matches!(self.probe(endpoint, version, |_| PROBE_EVERY).await, Answer::Silent) {
+            sleep(PROBE_EVERY).await;
+        }
+    }
+
+    /// Returns the running or a recent probe, or else starts one.
+    fn probe(
+        &self,
+        endpoint: &str,
+        version: Version,
+        lifetime: fn(&Answer) -> Duration,
+    ) -> Shared<BoxFuture<'static, Answer>> {
+        let is_recent = |(began, answer): &Probe, lifetime: fn(&Answer) -> Duration| {
+            answer.peek().is_none_or(|answer| began.elapsed() < lifetime(answer))
+        };
+        let mut probes = self.probes.lock();
+        if let Some((_, answer)) = probes.get(endpoint).filter(|probe| is_recent(probe, lifetime)) {
+            return answer.clone();
+        }
+        let answer = ask(Arc::clone(&self.client), endpoint.to_owned(), version)
+            .boxed()
+            .shared();
+        tokio::spawn(answer.clone());
+        if probes
+            .insert(endpoint.to_owned(), (Instant::now(), answer.clone()))
+            .is_none()
+        {
+            probes.retain(|_, probe| is_recent(probe, |answer| answer.lifetime().max(PROBE_TIMEOUT)));
+        }
+        answer
+    }
+}
+
+/// Sends a request that every release refuses, because no namespace has that name.
+async fn ask(client: Arc<Client>, endpoint: String, version: Version) -> Answer {
+    let (began, (mut head, body)) = (Instant::now(), Request::new(Attempt::default()).into_parts());
+    (head.method, head.version) = (Method::OPTIONS, version);
+    head.headers.insert(headers::HOP, ONE);
+    head.headers.insert(headers::NAMESPACE, HeaderValue::from_static("?"));
+    match timeout(PROBE_TIMEOUT, client.send(&endpoint, head, body)).await {
+        // A sidecar has answered in the peer's place.
+        Ok(Ok(response)) if (502..=504).contains(&response.status().as_u16()) => Answer::Closed(format!(
+            "the peer at {endpoint} cannot be reached: {}",
+            response.status()
+        )),
+        Ok(Ok(response)) => Answer::Reads(Form::of_refusal(response.headers())),
+        // Some gRPC servers reset all other requests.
+        Ok(Err(SendError::Reset(_))) => Answer::Reads(Form::First),
+        Ok(Err(error)) if began.elapsed() < CONNECT_TIMEOUT => Answer::Closed(error.why()),
+        Ok(Err(_)) | Err(_) => Answer::Silent,
+    }
+}
+
+/// Returns the response to a probe, and to a peer's request for a key that is not served here.
+pub(super) fn refusal() -> Response<Body> {
+    let mut response = reply::text(StatusCode::MISDIRECTED_REQUEST, "this peer does not serve the key");
+    headers::set(response.headers_mut(), headers::REFUSED, "not_owner");
+    response.headers_mut().insert(headers::HOP, TWO);
+    response
+}
