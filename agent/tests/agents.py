@@ -19,7 +19,8 @@ from meshkit import Client, v1
 HERE = Path(__file__).parent
 # Each test run has loopback addresses of its own.
 HOST = f"127.{os.getpid() >> 8 & 255 | 1}.{os.getpid() & 255}.1"
-_ports = iter(range(20_000, 32_000))
+# All services share 127.0.0.1, so runs that overlap begin at different ports.
+_ports = (20_000 + (os.getpid() * 997 + offset) % 12_000 for offset in range(12_000))
 
 
 def needs(name: str) -> pytest.MarkDecorator:

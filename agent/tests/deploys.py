@@ -4,7 +4,7 @@ import socket
 import threading
 import time
 from collections import Counter
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 from itertools import cycle
@@ -12,10 +12,11 @@ from itertools import cycle
 import pytest
 from agents import HOST, Agent, Service, count
 from devmesh import PATIENCE, DevMesh, wait_for
-from meshkit import v1
+from meshkit import shard_of, v1
 
 SHARDS = 64
 KEYS = [f"room-{number}" for number in range(200)]
+SHARD_OF_KEY = [shard_of(key, SHARDS) for key in KEYS]
 # The default of `rebalance.ramp`, in seconds.
 RAMP = 60
 PING, CLOSE_1012 = b"\x81\x82\0\0\0\0hi", b"\x88\x02\x03\xf4"
@@ -33,24 +34,24 @@ def start_all(service: Service, *names: str) -> list[Agent]:
     return pods
 
 
-def wait_until_even(service: Service, pods: list[Agent]) -> None:
-    """Waits until no fill is left, and checks that each pod has about its number of shards."""
+def wait_until_even(service: Service, pods: list[Agent], shards: Sequence[int] = SHARD_OF_KEY) -> None:
+    """Waits until no fill is left, and each pod has about its share of `shards`: by default, one per key."""
     began = time.monotonic()
     history: dict[tuple[int, ...], int] = {}
 
     def is_even() -> bool:
-        shards = service.shards()
-        owned = Counter(shard.owner for shard in shards if shard.status == v1.Shard.ACTIVE)
+        owners = {shard.shard: shard.owner for shard in service.shards() if shard.status == v1.Shard.ACTIVE}
+        owned = Counter(owners.get(shard) for shard in shards)
         counts = tuple(owned[pod.name] for pod in pods)
         history.setdefault(counts, round(time.monotonic() - began))
-        if sum(counts) < SHARDS or min(counts) * len(pods) < 0.65 * SHARDS:
+        if len(owners) < SHARDS or sum(counts) < len(shards) or min(counts) * len(pods) < 0.65 * len(shards):
             return False
         return not any("being filled" in explain(service, pod) for pod in pods)
 
     try:
         wait_for(is_even, 2 * RAMP)
     finally:
-        print(f"shards by second, until {time.monotonic() - began:.0f}: {history}")
+        print(f"owned by second, until {time.monotonic() - began:.0f}: {history}")
 
 
 def explain(service: Service, pod: Agent) -> str:
@@ -60,7 +61,7 @@ def explain(service: Service, pod: Agent) -> str:
 def start_fleet(service: Service, size: int) -> list[Agent]:
     service.create(SHARDS)
     pods = start_all(service, *(f"pod-{number}" for number in range(size)))
-    wait_until_even(service, pods)
+    wait_until_even(service, pods, range(SHARDS))
     return pods
 
 

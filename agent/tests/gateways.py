@@ -75,6 +75,8 @@ def test_recipe_passes_streams_and_uploads_and_drops_a_clients_mesh_hop(
     for _turn in range(2):
         reply = request(port, "/echo/k", None, ("Mesh-Hop", "1"), ("Mesh-Peer", "another"))
         assert reply.json()["headers"]["host"] == f"{HOST}:{port}"
+        # The addresses are those of the client and the gateway.
+        assert len(reply.json()["headers"]["x-forwarded-for"].split(",")) == 2
     assert request(port, "/echo/k", bytes(2 << 20)).status == 200
     assert begin_download(service, port, "/events/k").readline() == b"loaded\n"
 
