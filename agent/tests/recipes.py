@@ -107,7 +107,10 @@ class Trial:
     def wait_for_shares(self) -> None:
         """Waits until all instances have their share of the keys at the same time."""
         fleet, share = self.fleet, self._store.share
-        wait_for(lambda: all(len(fleet.keys_of(agent, self._keys)) >= share for agent in fleet.agents), 60 + PATIENCE)
+        try:
+            wait_for(lambda: min(len(fleet.keys_of(one, self._keys)) for one in fleet.agents) >= share, 60 + PATIENCE)
+        finally:
+            print(fleet.service.mesh.cli("shards", "rebalance", "explain"))
 
     def crash(self, agent: Agent, kill: Callable[[Agent], None]) -> None:
         """Kills an agent or its servers, once it has keys."""
@@ -192,6 +195,8 @@ def test_planted_mistake_in_a_recipe_is_caught(service: Service, name: str, mist
     trial = Trial(service, name, mistake)
     with trial.stage("deploy"):
         trial.fleet.start()
-        trial.wait_for_writes()
+        if harm == "not delivered":
+            # A room is split only while both instances run.
+            trial.wait_for_writes()
         trial.fleet.stop_oldest()
     assert harm in "\n".join(trial.finish())
