@@ -129,6 +129,11 @@ step_restores() {
     resize_under_faults $((size * 30)) "$seed" restore,kill-member
 }
 
+step_deploys() { pytest_in agent/tests/deploys.py; }
+
+# Gives agents streams, faults and a hot key, and checks where the shards go.
+step_loads() { pytest_in agent/tests/loads.py; }
+
 # Runs each recipe of docs/services/recipes.md as printed, and with a planted mistake.
 step_recipes() {
     needs haproxy recipes

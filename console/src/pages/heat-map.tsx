@@ -135,6 +135,7 @@ function Plot({ heat, showsMarks }: { heat: Heat; showsMarks: boolean }) {
 function Readout({ heat, cell: { column, row }, isPointed }: { heat: Heat; cell: Cell; isPointed: boolean }) {
   const loads = heat.columns[column];
   const load = loads?.[row] ?? 0;
+  const rounded = load < 10 ? Number(load.toPrecision(2)) : Math.round(load);
   const part = Number(((100 * load) / (sum(loads ?? []) || 1)).toFixed(1));
   const isNear = ({ top, bottom }: Mark) => top * ROWS <= row + REACH_ROWS && bottom * ROWS >= row - REACH_ROWS;
   const isThen = (mark: Mark) => Math.abs(mark.column - column) <= REACH_OF_WIDTH * heat.columns.length;
@@ -145,7 +146,9 @@ function Readout({ heat, cell: { column, row }, isPointed }: { heat: Heat; cell:
         {isPointed ? "Hashes" : "Hottest hashes:"} <Range of={rangeOfRow(row)} /> from{" "}
         <Clock atMs={heat.startMs + column * heat.intervalMs} withSeconds />
       </p>
-      <p>{loads ? `Load ${number(load)}, ${timesMean(load, heat.mean)}, ${part} % of all` : "No load was reported."}</p>
+      <p>
+        {loads ? `Load ${number(rounded)}, ${timesMean(load, heat.mean)}, ${part} % of all` : "No load was reported."}
+      </p>
       {marks.slice(0, MARKS_NAMED_MAX).map((mark, index) => (
         <p key={index}>
           <Kind kind={mark.kind} /> <Range of={mark.range} />

@@ -166,6 +166,7 @@ impl Estimator {
                 .map(|peer| (*peer, &inputs[*peer]))
                 .filter(|(_, input)| input.has_share);
             let (indexes, sharing): (Vec<usize>, Vec<&PeerInput<'_>>) = sharing.unzip();
+            exclude_unfit(&mut peers, &indexes, &fitness.peers);
             shares::assign(
                 &mut peers,
                 &indexes,
@@ -210,8 +211,6 @@ impl Estimator {
         let pool = self.pools.of_peer[index];
         let gauge = self.fitness.get(index).filter(|_| horizon == Horizon::Smoothed);
         let fitness = gauge.and_then(|gauge| gauge.get(horizon)).unwrap_or(latest_fitness);
-        // One bad report stops moves to the peer at once, but only a lasting one lowers its smoothed share.
-        let unfit = (fitness.min(latest_fitness) < FITNESS_MIN).then_some(Exclusion::Unfit);
         let mut scorers = pool.into_iter().flat_map(|pool| points.mixes[pool].terms.keys());
         let implausible = scorers.find_map(|name| match self.series.get(name)?.figures[index] {
             Figure::Implausible { figure, limit } => Some(Exclusion::Implausible { figure, limit }),
@@ -235,8 +234,26 @@ impl Estimator {
             fitness,
             ramp: RAMP_FULL,
             condition: input.report().map(|report| report.condition),
-            exclusion: input.exclusion.or(unfit).or(implausible),
+            exclusion: input.exclusion.or(implausible),
             overloaded: false,
+        }
+    }
+}
+
+/// Excludes the unfit ones among a pool's sharing peers, if it has a fit one that is not cordoned.
+///
+/// Otherwise a fault that all peers share would block every drain and hand-over.
+fn exclude_unfit(peers: &mut [PeerLoad], sharing: &[usize], latest_fitness: &[u64]) {
+    // One bad report stops moves to the peer at once, but only a lasting one lowers its smoothed share.
+    let is_fit = |peer: &usize| peers[*peer].fitness.min(latest_fitness[*peer]) >= FITNESS_MIN;
+    let (fit, unfit): (Vec<usize>, Vec<usize>) = sharing.iter().copied().partition(is_fit);
+    let is_cordoned = |peer: usize| peers[peer].exclusion == Some(Exclusion::Cordoned);
+    if fit.into_iter().all(is_cordoned) {
+        return;
+    }
+    for peer in unfit {
+        if matches!(peers[peer].exclusion, None | Some(Exclusion::Implausible { .. })) {
+            peers[peer].exclusion = Some(Exclusion::Unfit);
         }
     }
 }

@@ -15,7 +15,7 @@ const BUCKET_BITS: u32 = 8;
 /// Maximum number of namespaces with a history. Each takes up to about 350 KB.
 pub const HEAT_NAMESPACES_MAX: usize = 64;
 /// Samples are in this fraction of the peers' unit, so that the mean of a light bucket is not rounded to 0.
-const SCALE: u64 = 256;
+const SCALE: u64 = 1_000;
 const COLUMNS_MAX: u64 = 120;
 const MARKS_MAX: usize = 1_000;
 /// The time between two samples, and the interval of a young history's columns.
@@ -28,7 +28,7 @@ const INTERVAL_MAX_MS: u64 = 8 * SAMPLE_MS;
 pub struct HeatMap {
     /// The interval of one column, in ms.
     pub interval_ms: u64,
-    /// Oldest first: the wall time of each column's last sample, and the mean load of each bucket in the peers' unit.
+    /// Oldest first: the wall time of each column's last sample, and each bucket's mean load in thousandths of the peers' unit.
     pub columns: Vec<(u64, Vec<u64>)>,
     /// Oldest first.
     pub marks: Vec<HeatMark>,
@@ -212,7 +212,7 @@ impl Column {
     }
 
     fn means(&self) -> (u64, Vec<u64>) {
-        let means = self.sums.iter().map(|sum| sum.div_ceil(self.samples * SCALE));
+        let means = self.sums.iter().map(|sum| super::scale(*sum, 1, self.samples.into()));
         (self.wall_ms, means.collect())
     }
 }

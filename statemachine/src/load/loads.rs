@@ -61,7 +61,7 @@ pub enum Exclusion {
     NoReport,
     /// It reported `BUSY`.
     Busy,
-    /// Its fitness is below [`super::FITNESS_MIN`].
+    /// Its fitness is below [`super::FITNESS_MIN`], and its pool has a fit peer.
     Unfit,
     /// It reported a figure of absurd size, which is ignored.
     Implausible {

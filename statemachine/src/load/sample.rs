@@ -98,8 +98,14 @@ impl Sample {
         let lightest = listed.values().min().filter(|_| fixed == 0 && claimed > 0);
         let explained = lightest.map_or(u128::MAX, |load| claimed + u128::from(*load) * u128::from(others));
         let total = self.load << FRACTION_BITS;
+        // Peers round each entry down. A shortfall of up to 1 per shard thus belongs to all shards alike.
+        let shortfall = u128::from(self.load).checked_sub(claimed);
+        let rounding = shortfall.filter(|shortfall| lightest.is_some() && *shortfall <= u128::from(shards));
         for load in listed.values_mut() {
-            *load = scale(*load, total.into(), claimed.max(self.load.into()).min(explained));
+            *load = match rounding {
+                Some(rounding) => (*load << FRACTION_BITS) + ((rounding as u64) << FRACTION_BITS) / shards,
+                None => scale(*load, total.into(), claimed.max(self.load.into()).min(explained)),
+            };
         }
         let rest = total.saturating_sub(listed.values().sum());
         if others == 0 {

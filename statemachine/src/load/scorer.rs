@@ -10,7 +10,7 @@ use crate::{
 
 /// The fitness of a healthy peer.
 pub const FITNESS_FULL: u64 = 1_000;
-/// A peer with a lower fitness receives no shards.
+/// A peer with a lower fitness receives no shards, unless its pool has no fit peer.
 pub const FITNESS_MIN: u64 = 500;
 
 /// Turns a peer's heartbeat into load, fitness, or both.

@@ -1,6 +1,8 @@
 //! Converts the costs that a program records into the load figures of a heartbeat.
 
 pub(super) mod lane;
+pub(super) mod ledger;
+mod outcomes;
 
 use std::{
     cmp::Reverse,
@@ -67,6 +69,8 @@ struct Reading<'a> {
 struct Rate {
     /// The cost since the last heartbeat.
     pending: AtomicU64,
+    /// The open streams that were counted for the next heartbeat.
+    streams: AtomicU64,
     /// The previous and the current period. Only heartbeats lock them.
     periods: Mutex<[Period; 2]>,
 }
@@ -81,6 +85,7 @@ impl Rate {
     fn new(now: Instant) -> Self {
         Self {
             pending: AtomicU64::new(0),
+            streams: AtomicU64::new(0),
             periods: Mutex::new([Period { start: now, cost: 0 }; 2]),
         }
     }
@@ -107,7 +112,8 @@ impl Rate {
         }
         let cost = u128::from(previous.cost) + u128::from(current.cost);
         let rate = cost * 1_000_000 / now.duration_since(previous.start).max(SPAN_MIN).as_millis();
-        rate.min(u128::from(FIGURE_MAX) * 1_000)
+        let streams = u128::from(self.streams.swap(0, Ordering::Relaxed));
+        (rate + streams * 1_000).min(u128::from(FIGURE_MAX) * 1_000)
     }
 }
 
@@ -145,6 +151,19 @@ impl Meters {
         }
     }
 
+    /// Adds an open stream to the next heartbeat as a load of 1. It has been open for `seconds` since the last one.
+    pub(super) fn count_stream(&self, shard: &ShardKey, seconds: u64, hash: Option<u64>, is_read: bool) {
+        let Some(meter) = self.shards.get(shard) else {
+            return;
+        };
+        for rate in meter.reads.iter().filter(|_| is_read).chain([&meter.load]) {
+            rate.streams.fetch_add(1, Ordering::Relaxed);
+        }
+        if let Some((lane, hash)) = self.lane_of(meter).zip(hash) {
+            lane.record(hash, seconds);
+        }
+    }
+
     /// Sets `hottest` and `range_loads`, and also `load` and `capacity` if they are 0.
     ///
     /// Before the first cost, only the server of an elastic shard reports: while an owner does not, no key gets readers.
@@ -172,7 +191,7 @@ impl Meters {
             request.capacity = CAPACITY_DEFAULT;
         }
         if request.load == 0 {
-            request.load = clamp_figure(total.div_ceil(1_000));
+            request.load = clamp_figure((total + 500) / 1_000).max(u64::from(total > 0));
         }
         let load = u128::from(request.load);
         let scale = |rate: u128| clamp_figure(rate * load / total.max(1));

@@ -59,7 +59,7 @@ pub use listener::{Listener, Resizing};
 #[cfg(feature = "simulation")]
 pub use member::Simulator;
 pub use member::{Join, Member};
-pub use serving::Serving;
+pub use serving::{Serving, Work};
 pub use shard::Shard;
 pub use wire::{ClientWire, Wire};
 

@@ -1,6 +1,7 @@
 //! The shards that a peer may serve at this moment, for request handlers to consult.
 
 mod table;
+mod work;
 
 use std::{collections::BTreeMap, sync::Arc};
 
@@ -10,7 +11,8 @@ use statemachine_rules::hash::key_hash;
 use tokio::time::Instant;
 
 use self::table::Table;
-use super::{Claim, Hold, ReadClaim, Shard, ShardKey, claim::Holds, core::Core, event::Action};
+pub use self::work::Work;
+use super::{Claim, Hold, ReadClaim, Shard, ShardKey, claim::Holds, core::Core, event::Action, meter::ledger::Account};
 use crate::{clock::LeaseInstant, shards::Token};
 
 /// The shards that a peer may serve at this moment. Cheap to clone, and to consult for every request.
@@ -123,6 +125,11 @@ impl Serving {
         self.table.read().record(&claim.shard.namespace, claim.hash, cost, true);
     }
 
+    pub(super) fn begin(&self, shard: &ShardKey, cost: u64, hash: Option<u64>, is_read: bool) -> Work {
+        let shard = shard.clone();
+        Work::begin(&self.table, Account { shard, hash, is_read }, cost)
+    }
+
     /// Keeps the reported load at its present level until the result is dropped. A peer that holds all requests would look idle.
     #[must_use]
     pub fn pause_load(&self) -> impl Send + use<> {
@@ -222,8 +229,7 @@ impl Serving {
 
     /// Adds the recorded load and the failures to a heartbeat.
     pub(super) fn fill_heartbeat(&self, request: &mut HeartbeatRequest, core: &Core) {
-        let epoch_of = |shard: &ShardKey| core.shard_epoch(shard);
-        self.table.read().meters.fill(request, Instant::now(), epoch_of);
+        self.table.read().fill_load(request, core);
         request.failures = self.table.write().failures.report(|shard| core.numbers_of(shard));
     }
 }

@@ -16,6 +16,7 @@ mod run;
 mod story;
 mod traced_member;
 mod vectors;
+mod work;
 
 use std::time::Duration;
 

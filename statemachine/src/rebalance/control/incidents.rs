@@ -57,14 +57,23 @@ impl Incidents {
         let leaving = leaving.flat_map(|(peer, _)| mesh.owned_by(&peer.id));
         let dead = input.recent.peers().iter();
         let dead = dead.filter(|load| load.shards > 0 && load.exclusion == Some(Exclusion::Dead));
-        let dead = dead.flat_map(|load| mesh.owned_by(&load.id));
+        let dead = || dead.clone().flat_map(|load| mesh.owned_by(&load.id));
         self.throttles = count_shards_to_place(input, GuardrailRule::RepairFirst, leaving);
+        // The first placement of a shard goes before any plan too, but no rest follows it.
+        let has_lost_owner = |id: &&ShardId| {
+            mesh.shard(id)
+                .is_some_and(|shard| shard.moving.is_none() && shard.meta.changed != shard.meta.created)
+        };
+        let lost = dead().chain(mesh.unowned_shards().filter(has_lost_owner));
+        let mut incidents = count_shards_to_place(input, GuardrailRule::Unowned, lost);
         self.throttles.extend(count_shards_to_place(
             input,
             GuardrailRule::Unowned,
-            dead.chain(mesh.unowned_shards()),
+            dead().chain(mesh.unowned_shards()),
         ));
-        self.throttles.extend(silence_throttles(input));
+        let silences = silence_throttles(input);
+        self.throttles.extend(silences.clone());
+        incidents.extend(silences);
 
         self.last_ms.retain(|id, _| mesh.namespace(id).is_some());
         self.pool_last_ms.clear();
@@ -72,7 +81,7 @@ impl Incidents {
             let Some(pool) = input.smoothed.namespace_pool(&namespace.id) else {
                 continue;
             };
-            if self.throttle(pool).is_some_and(|throttle| is_incident(throttle.rule)) {
+            if incidents.contains_key(&pool) {
                 self.last_ms.insert(namespace.id.clone(), input.now_ms());
             }
             if let Some(last_ms) = self.last_ms.get(&namespace.id) {

@@ -1,6 +1,6 @@
 //! Detects latency that doubles on a peer while shards move to it or from it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Observation, damping::run_timer};
 use crate::{
@@ -67,6 +67,9 @@ impl Latencies {
         self.set_limits(input, &watched);
         self.sample(input);
         self.rises.clear();
+        let pools = BTreeSet::from_iter(watched.keys().map(|id| input.pool_of(id)));
+        let pools = pools.into_iter().filter(|_| input.recent.is_complete());
+        let medians = BTreeMap::from_iter(pools.map(|pool| (pool, self.median(input, pool))));
         for (id, peer) in &mut self.peers {
             let (Some(limit), Some(rise_ms)) = (peer.limit, watched.get(id)) else {
                 (peer.limit, peer.high_since_ms) = (None, None);
@@ -78,6 +81,9 @@ impl Latencies {
             } else {
                 limit
             };
+            // If the whole pool has slowed down, it needs the target all the more.
+            let median = medians.get(&input.pool_of(id)).filter(|_| *rise_ms == TARGET_RISE_MS);
+            let threshold = threshold.max(median.map_or(0, |median| median.saturating_add(median / 2)));
             run_timer(&mut peer.high_since_ms, peer.samples[0] >= threshold, input.now_ms());
             // Without a throttle, moves to an unfit target would be skipped for good.
             let is_unfit = input
@@ -133,6 +139,7 @@ impl Latencies {
             .filter(|peer| peer.pool == pool && peer.shards > 0);
         let mut latencies: Vec<u64> = serving
             .filter_map(|peer| Some(self.peers.get(&peer.id)?.highest()))
+            .filter(|latency| *latency > 0)
             .collect();
         latencies.sort_unstable();
         latencies

@@ -15,6 +15,7 @@ mod newcomers;
 mod observation;
 mod pool_plans;
 mod publish;
+mod refills;
 mod relief;
 mod replay;
 mod resizes;

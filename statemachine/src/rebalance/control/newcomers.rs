@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{
     Observation, history,
     incidents::{Incidents, is_leaving},
+    refills::Refills,
 };
 use crate::{
-    PeerId,
-    load::{PeerLoad, lookup_in_order},
+    PeerId, ServiceId,
+    load::{Exclusion, PeerLoad, lookup_in_order},
     rebalance::resize::Resizer,
     record::{
         Findings, Guardrail, GuardrailRule, Health, Newcomer, Peer, PeerStatus, Plan, PlanPurpose, PlanState,
@@ -20,6 +21,10 @@ use crate::{
 const FILL_WITHIN_MS: u64 = 3_600_000;
 /// Maximum ramp duration that a proposal for load waits for.
 const SHORT_RAMP_MS: u64 = 600_000;
+/// A service counts as being deployed for this long after a planned stop of one of its peers.
+const DEPLOY_LASTS_MS: u64 = 120_000;
+/// The longest wait of a newcomer for a hand-over during a deploy. It waits for at most half of its ramp.
+const DEPLOY_WAIT_MS: u64 = 30_000;
 
 /// A peer's ability to own shards at the previous observation.
 #[derive(Debug, Default, Clone, Copy)]
@@ -63,6 +68,9 @@ pub(super) struct Newcomers {
     /// One per peer, in order of id.
     attendance: Vec<(PeerId, Attendance)>,
     arrivals: BTreeMap<PeerId, Arrival>,
+    refills: Refills,
+    /// The services that are being deployed, each with the mesh time of its last planned stop.
+    deploys: BTreeMap<ServiceId, u64>,
 }
 
 impl Newcomers {
@@ -86,6 +94,8 @@ impl Newcomers {
                 .iter()
                 .map(|newcomer| (newcomer.peer.clone(), arrival(newcomer)))
                 .collect(),
+            refills: Refills::default(),
+            deploys: BTreeMap::new(),
         }
     }
 
@@ -98,6 +108,7 @@ impl Newcomers {
         resizer: &Resizer,
     ) {
         self.follow_peers(input);
+        self.follow_deploys(input);
         let (mut counts, mut report_of) = (BTreeMap::new(), lookup_in_order(input.reports));
         let peers = input.mesh.peers_after(None).zip(input.smoothed.peers());
         for ((peer, load), (_, attendance)) in peers.zip(&mut self.attendance) {
@@ -122,10 +133,6 @@ impl Newcomers {
             let restarted_ms = heartbeat.returned.then_some(heartbeat.ready_since_ms).or(joined_ms);
             let was_dead = attendance.health_since_ms != peer.health_since_ms && load.shards < attendance.shards;
             let has_arrived = !attendance.is_present || attendance.restarted_ms != restarted_ms || was_dead;
-            if has_arrived && peer.joined.as_ref().and_then(|joined| joined.fill_after_ms()) > Some(input.now_ms()) {
-                // Its predecessors kept dying. It is judged after its delay.
-                continue;
-            }
             if has_arrived
                 && counts
                     .entry(pool)
@@ -163,8 +170,25 @@ impl Newcomers {
             };
         }
         self.follow_plans(input);
+        self.add_refills(input);
         if mode(input) == RebalanceMode::Off {
             self.arrivals.clear();
+        }
+    }
+
+    /// Adds the peers that a distorted fill has left below their share. They need no ramp.
+    fn add_refills(&mut self, input: &Observation<'_>) {
+        let arrival = Arrival {
+            at_ms: input.now_ms(),
+            ramp_since_ms: input.now_ms().saturating_sub(input.mesh.settings().rebalance_ramp_ms),
+        };
+        for pool in self.refills.observe(input) {
+            for peer in input.smoothed.peers().iter().filter(|peer| peer.pool == Some(pool)) {
+                let is_short = peer.load < peer.full_share || is_underfilled(input, &peer.id);
+                if is_short && peer.accepts_shards() && self.arrivals.len() < Findings::NEWCOMERS_MAX {
+                    self.arrivals.entry(peer.id.clone()).or_insert(arrival);
+                }
+            }
         }
     }
 
@@ -179,6 +203,24 @@ impl Newcomers {
                 .collect();
         }
         self.arrivals.retain(|id, _| input.mesh.peer(id).is_some());
+    }
+
+    /// Notes the planned stops of joined peers, and forgets the old ones.
+    fn follow_deploys(&mut self, input: &Observation<'_>) {
+        for (peer, load) in input.mesh.peers_after(None).zip(input.smoothed.peers()) {
+            let Some(joined) = &peer.joined else { continue };
+            let stopped_ms = if joined.has_left() && !joined.recovery.has_crashed {
+                peer.health_since_ms
+            } else if peer.health == Health::Alive && load.is_stopping() {
+                input.now_ms()
+            } else {
+                continue;
+            };
+            let last_ms = self.deploys.entry(joined.service.clone()).or_default();
+            *last_ms = stopped_ms.max(*last_ms);
+        }
+        self.deploys
+            .retain(|_, last_ms| input.elapsed_ms(*last_ms) < DEPLOY_LASTS_MS);
     }
 
     /// Removes the newcomers whose last fill is complete, or whose fill an operator stopped or undid.
@@ -232,6 +274,23 @@ impl Newcomers {
             input.mesh.settings().rebalance_ramp_ms,
         )?;
         Some(ramp.for_peer(peer))
+    }
+
+    /// Returns the rule that delays a newcomer's first fill. Its ramp runs meanwhile.
+    ///
+    /// During a deploy, the next peer that stops fills the newcomer. Any shard that it got before would cost an extra move.
+    pub fn delay(&self, input: &Observation<'_>, peer: &PeerId) -> Option<Guardrail> {
+        let joined = input.mesh.peer(peer)?.joined.as_ref()?;
+        let joined_ms = joined.at.mesh_time_ms;
+        let crash_loop = joined
+            .fill_after_ms()
+            .and_then(|after_ms| input.wait_guardrail(GuardrailRule::CrashLoop, joined_ms, after_ms - joined_ms));
+        let deploy = || {
+            self.deploys.get(&joined.service)?;
+            let wait_ms = DEPLOY_WAIT_MS.min(input.mesh.settings().rebalance_ramp_ms / 2);
+            input.wait_guardrail(GuardrailRule::Deploy, self.ramp_since_ms(peer)?, wait_ms)
+        };
+        Some(crash_loop.or_else(deploy)?.for_peer(peer))
     }
 
     /// Returns a running ramp of a pool, if ramps are short enough to wait for.
@@ -300,7 +359,11 @@ fn is_finished(input: &Observation<'_>, peer: &PeerLoad, arrival: Arrival) -> bo
     let is_its_fill = |plan: &Plan| {
         plan.purpose == PlanPurpose::Newcomers && history::touches(input.mesh, plan, |other| *other == peer.id)
     };
-    (peer.load >= peer.full_share && !is_underfilled(input, &peer.id))
+    // Clients reconnect after a move, so that a few shards may briefly carry a whole share.
+    let is_early = input.elapsed_ms(arrival.ramp_since_ms) < input.mesh.settings().rebalance_ramp_ms.min(SHORT_RAMP_MS);
+    let is_full = peer.load >= peer.full_share && !(is_early && peer.shards * 4 < peer.count_share * 3);
+    // An unfit peer has a small share. It gets the rest once it has recovered.
+    (is_full && peer.exclusion != Some(Exclusion::Unfit) && !is_underfilled(input, &peer.id))
         || (is_overdue && !input.mesh.pending_plans().any(is_its_fill))
 }
 

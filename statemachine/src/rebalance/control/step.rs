@@ -18,6 +18,7 @@ use super::{
 };
 use crate::{
     ApprovePlan, CancelPlan, Command, CreatePlan, PeerId, SetRebalancer,
+    load::{Exclusion, FITNESS_MIN},
     rebalance::{resize::Resizer, starts_unattended},
     record::{
         Findings, Guardrail, GuardrailRule, Plan, PlanBody, PlanPurpose, RebalanceMode, Rebalancer, RebalancerState,
@@ -171,6 +172,7 @@ impl Control {
             .iter()
             .filter(|listed| self.newcomers.ramp_since_ms(&listed.peer) == Some(listed.since_ms))
             .map(|listed| &listed.peer)
+            .filter(|peer| self.newcomers.delay(input, peer).is_none())
             .filter(|peer| self.plans.is_free(input, peer) && self.fill_guardrail(input, peer).is_none());
         let ready = ready.cloned().collect();
         let body = self.fills.next_plan(input, &mut self.newcomers, &self.resizer, ready);
@@ -231,8 +233,15 @@ impl Control {
     /// Returns the rule that keeps the controller from planning a newcomer's next fill.
     pub(super) fn fill_guardrail(&self, input: &Observation<'_>, peer: &PeerId) -> Option<Guardrail> {
         let pending = self.plans.waits(input, peer).and_then(|waits| waits.fill.clone());
+        let mut loads = [input.recent, input.smoothed]
+            .into_iter()
+            .filter_map(|loads| loads.peer(peer));
+        let unfit = loads.find(|load| load.exclusion == Some(Exclusion::Unfit));
         pending
             .or_else(|| self.latencies.rise(peer))
+            .or_else(|| {
+                unfit.map(|load| Guardrail::new(GuardrailRule::Fitness, load.fitness, FITNESS_MIN).for_peer(peer))
+            })
             .or_else(|| self.throttle(input.pool_of(peer)?))
     }
 

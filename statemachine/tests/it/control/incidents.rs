@@ -186,3 +186,46 @@ fn move_whose_target_is_drained_meanwhile_counts_as_skipped() {
     );
     assert_eq!(sim.plan().progress().failed, 0);
 }
+
+#[test]
+fn failing_or_hanging_newcomer_gets_the_rest_of_its_share_only_after_it_recovers() {
+    for (fault, rule) in [
+        ((1_000, 10_000), GuardrailRule::Fitness),
+        ((0, 30_000_000), GuardrailRule::LatencyRise),
+    ] {
+        let mut sim = Simulation::new(3, 64, &[]);
+        sim.join(3);
+        sim.until(MINUTE, |sim| sim.owned(3) > 1);
+        (sim.peer(3).errors_permille, sim.peer(3).latency_us) = fault;
+        sim.run(5 * MINUTE);
+        assert!(sim.owned(3) <= 4 && sim.rules().contains(&rule), "{:?}", sim.findings());
+        (sim.peer(3).errors_permille, sim.peer(3).latency_us) = (0, 10_000);
+        sim.until(MINUTE, |sim| sim.owned(3) >= 15);
+    }
+}
+
+#[test]
+fn newcomer_is_filled_if_its_whole_pool_fails_or_slows_down() {
+    for fault in [(1_000, 10_000), (0, 500_000)] {
+        let mut sim = Simulation::new(3, 64, &[]);
+        sim.join(3);
+        sim.until(MINUTE, |sim| sim.owned(3) > 1);
+        for actor in sim.actors.values_mut() {
+            (actor.errors_permille, actor.latency_us) = fault;
+        }
+        sim.until(2 * MINUTE, |sim| sim.owned(3) >= 15);
+    }
+}
+
+#[test]
+fn first_placement_of_a_service_is_no_incident() {
+    let mut sim = Simulation::service(64);
+    sim.set("rebalance.mode", AUTO);
+    for peer in 0..4 {
+        sim.start(peer, 1);
+        sim.peer(peer).capacity = 1_000_000;
+    }
+    sim.run(30 * SECOND);
+    sim.heat(0, usize::MAX, 500);
+    sim.until(2 * MINUTE, |sim| sim.percent(0) <= 120);
+}

@@ -5,7 +5,7 @@ use std::{cmp::Reverse, collections::BTreeMap, sync::Arc};
 use meshkit_statemachine::{
     ApprovePlan, Command, CreatePlan, EndMoveStep, Event, MeshState, NodeId, ObservePeers, Origin, Outcome, PeerId,
     PlanId, Record, Rejection, SetConfig, SetRebalancePolicy, Stamp, StepEnd,
-    load::{Estimator, LATENCY_P99_US, Scorers, Snapshots},
+    load::{ERRORS_PERMILLE, Estimator, LATENCY_P99_US, Scorers, Snapshots},
     plan::{move_backoff::MoveBackoff, reconcile},
     presence::{
         Condition, HOTTEST_MAX, HotShard, RangeLoad, ReplicatedHealth, Report, Reports, ShardCall, ShardFailure, Table,
@@ -40,10 +40,13 @@ pub struct Actor {
     pub condition: Condition,
     pub is_silent: bool,
     pub refuses: bool,
+    /// The time that it takes to stop a shard.
+    pub drain_ms: u64,
     /// If true, it reports a failed start for each of its shards.
     pub cannot_start: bool,
     pub capacity: u64,
     pub latency_us: u64,
+    pub errors_permille: u64,
     /// Reported instead of its shards' load.
     pub claimed_load: Option<u64>,
 }
@@ -421,7 +424,9 @@ impl Simulation {
             } else {
                 shard.owner.as_ref()?
             };
-            let actor = Some(&self.actors[peer]).filter(|actor| !actor.is_silent)?;
+            let waited_ms = (self.world.now_ms + NamespacePolicy::default().step_ms).saturating_sub(moving.deadline_ms);
+            let actor = Some(&self.actors[peer])
+                .filter(|actor| !actor.is_silent && (is_preparing || waited_ms >= actor.drain_ms))?;
             Some(EndMoveStep {
                 id: shard.id.clone(),
                 begun: moving.begun,
@@ -500,7 +505,11 @@ impl Simulation {
             load: actor
                 .claimed_load
                 .unwrap_or_else(|| shards.iter().map(|(load, _)| load).sum()),
-            telemetry: [(LATENCY_P99_US.to_owned(), actor.latency_us)].into(),
+            telemetry: [
+                (LATENCY_P99_US.to_owned(), actor.latency_us),
+                (ERRORS_PERMILLE.to_owned(), actor.errors_permille),
+            ]
+            .into(),
             seen_revision: mesh.position().revision,
             hottest: hottest.map(|&(load, id)| HotShard { id: id.clone(), load }).collect(),
             ..Report::default()

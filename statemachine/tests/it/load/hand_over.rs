@@ -107,10 +107,11 @@ fn hand_over_is_stuck_if_the_preferred_region_has_no_ready_peer() {
 }
 
 #[test]
-fn hand_over_is_stuck_if_all_other_peers_are_unfit() {
+fn hand_over_is_stuck_if_the_other_peers_are_unfit_or_busy() {
     for (errors, is_stuck) in [(0, false), (900, true)] {
-        let mut leader = Leader::owning(&[3, 3]);
-        leader.report_telemetry(ERRORS_PERMILLE, &[0, errors]);
+        let mut leader = Leader::owning(&[3, 3, 3]);
+        leader.report_condition(2, Condition::Busy);
+        leader.report_telemetry(ERRORS_PERMILLE, &[0, errors, 0]);
         leader.report_condition(0, Condition::HandingOver);
         assert_eq!((leader.is_stuck(0), leader.round().is_idle()), (is_stuck, is_stuck));
     }
@@ -159,4 +160,24 @@ fn peer_keeps_its_lease_while_handing_over_and_only_a_later_heartbeat_is_a_retur
     assert_eq!(beat(100, Condition::Ready), (Condition::HandingOver, None));
     assert_eq!(beat(300, Condition::Ready), (Condition::Ready, Some(300)));
     assert_eq!(beat(400, Condition::Busy), (Condition::Busy, Some(300)));
+}
+
+#[test]
+fn drain_and_hand_over_use_unfit_peers_only_if_no_fit_one_stays() {
+    for (errors, expected) in [
+        ([0, 900, 0], [0, 4, 8]),
+        ([0, 900, 900], [0, 6, 6]),
+        ([900; 3], [0, 6, 6]),
+    ] {
+        for is_drain in [true, false] {
+            let mut leader = Leader::owning(&[4; 3]);
+            leader.report_telemetry(ERRORS_PERMILLE, &errors);
+            if is_drain {
+                leader.run(DrainPeer { id: peer_id(0) });
+            } else {
+                leader.report_condition(0, Condition::HandingOver);
+            }
+            assert_eq!(leader.run_until_idle(), expected);
+        }
+    }
 }

@@ -35,7 +35,10 @@ fn fixed_namespace_has_columns_at_once_and_keeps_one_hour() {
     run(&mut leader, &mut heat, &[7_040, 1_280], BEAT_MS);
     let map = heat.map(&orders());
     assert_eq!((map.columns.len(), map.interval_ms), (1, 3_750));
-    assert_eq!(map.columns[0].1, [[10; 64], [100; 64], [10; 64], [10; 64]].concat());
+    assert_eq!(
+        map.columns[0].1,
+        [[10_000; 64], [100_000; 64], [10_000; 64], [10_000; 64]].concat()
+    );
 
     leader.move_shard(3, 0);
     run(&mut leader, &mut heat, &[7_680, 640], 59 * 60_000);
@@ -47,7 +50,7 @@ fn fixed_namespace_has_columns_at_once_and_keeps_one_hour() {
     let map = heat.map(&orders());
     assert_eq!((map.columns.len(), map.interval_ms, map.marks.len()), (120, 30_000, 0));
     assert_eq!(map.columns[1].0 - map.columns[0].0, 30_000);
-    assert_eq!(map.columns[0].1[64], 100);
+    assert_eq!(map.columns[0].1[64], 100_000);
 }
 
 #[test]
@@ -78,7 +81,7 @@ fn elastic_namespace_shows_splits_merges_and_the_load_of_readers() {
         (HeatMarkKind::Readers, 5, 5),
     ];
     assert_eq!(Vec::from_iter(marks), expected);
-    assert_eq!(map.columns.last().unwrap().1[..2], [1_000, 0]);
+    assert_eq!(map.columns.last().unwrap().1[..2], [1_000_000, 0]);
 }
 
 #[test]
@@ -95,4 +98,19 @@ fn only_64_namespaces_have_a_history_and_a_request_starts_one() {
     run(&mut leader, &mut heat, &[1_000], 5_000);
     let has_columns = ["orders", "n00", "n02", "n01"].map(|name| !heat.map(&id(name)).columns.is_empty());
     assert_eq!(has_columns, [true, true, true, false]);
+}
+
+#[test]
+fn shard_with_half_of_25_requests_a_second_has_half_of_the_heat() {
+    let (mut leader, mut heat) = (Leader::elastic(1), Heat::default());
+    // Each of the other shards has less than 1, which its owner rounds down.
+    let entries = (0..16).map(|shard| leader.entry(shard, if shard == 0 { 12 } else { 0 }));
+    leader.next[0].range_loads = Vec::from_iter(entries);
+    run(&mut leader, &mut heat, &[25], 10_000);
+    let (_, cells) = heat.map(&orders()).columns.pop().unwrap();
+    let [hot, all] = [&cells[..16], &cells].map(|cells| cells.iter().sum::<u64>());
+    assert!(
+        hot.abs_diff(12_500) < 500 && all.abs_diff(25_000) < 200,
+        "{hot} of {all}"
+    );
 }

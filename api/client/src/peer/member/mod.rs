@@ -8,16 +8,18 @@ pub(super) mod registrar;
 mod simulated;
 mod supervisor;
 
-use std::{collections::BTreeMap, fmt, fs::File, sync::Arc};
+use std::{collections::BTreeMap, fmt, fs::File, sync::Arc, time::Duration};
 
-use tokio::sync::watch;
+use tokio::{sync::watch, time::timeout};
 
-use super::{Claim, Hold, ReadClaim, Serving, ShardKey};
+use super::{Claim, Hold, ReadClaim, Serving, ShardKey, Work, run::Contact};
 use crate::{Error, Result, exit_proof::Holder, shards::Token};
 
 pub use join::Join;
 #[cfg(feature = "simulation")]
 pub use simulated::Simulator;
+
+const PLACEABLE_WAIT_MAX: Duration = Duration::from_secs(10);
 
 /// A process that has joined a service; see [`Peer::join`](super::Peer::join). Cheap to clone.
 ///
@@ -29,6 +31,7 @@ pub struct Member {
     id: Arc<str>,
     service: Arc<str>,
     serving: Serving,
+    contact: watch::Receiver<Contact>,
     stop: watch::Sender<bool>,
     outcome: watch::Receiver<Option<Result<()>>>,
     holder: Option<Arc<Holder>>,
@@ -119,9 +122,30 @@ impl Member {
         self.serving.record_read(claim, cost);
     }
 
+    /// Records a request's cost as [`Member::record`] does, and measures the request until the result is dropped.
+    pub fn begin(&self, claim: &Claim, cost: u64) -> Work {
+        self.serving.begin(&claim.shard, cost, claim.hash, false)
+    }
+
+    /// Records a read's cost as [`Member::record_read`] does, and measures the read until the result is dropped.
+    pub fn begin_read(&self, claim: &ReadClaim, cost: u64) -> Work {
+        self.serving.begin(&claim.shard, cost, Some(claim.hash), true)
+    }
+
     /// Returns the handle that looks shards up by number and records their load.
     pub fn serving(&self) -> Serving {
         self.serving.clone()
+    }
+
+    /// Waits until the mesh counts the peer as alive, and so can give it shards. Cancel-safe.
+    ///
+    /// Report readiness only afterwards, or a deploy stops the next peer before this one can take over.
+    /// It ignores a cordon, and also returns once the peer has ended, or after 10 s.
+    pub async fn placeable(&self) {
+        let mut contact = self.contact.clone();
+        timeout(PLACEABLE_WAIT_MAX, contact.wait_for(|contact| contact.has_lease))
+            .await
+            .ok();
     }
 
     /// Waits until the peer has ended. Cancel-safe.

@@ -2,14 +2,24 @@
 
 use std::collections::BTreeMap;
 
+use parking_lot::Mutex;
+use proto::v1::HeartbeatRequest;
 use statemachine_rules::{is_planted, range::HashRange};
 use tokio::{sync::watch, time::Instant};
 
 use crate::{
     clock::LeaseInstant,
     peer::{
-        Claim, Hold, ReadClaim, Shard, ShardKey, claim::Holds, core::Core, event::Action, failures::Failures,
-        meter::Meters, range_map::RangeMap,
+        Claim, Hold, ReadClaim, Shard, ShardKey,
+        claim::Holds,
+        core::Core,
+        event::Action,
+        failures::Failures,
+        meter::{
+            Meters,
+            ledger::{Account, Ledger},
+        },
+        range_map::RangeMap,
     },
     shards::Token,
 };
@@ -26,6 +36,7 @@ pub(super) struct Table {
     /// The number of entries so far.
     generations: u64,
     pub(super) meters: Meters,
+    pub(super) ledger: Mutex<Ledger>,
     pub(super) failures: Failures,
 }
 
@@ -107,6 +118,32 @@ impl Table {
         if let Some(shard) = self.by_hash.get(namespace, hash) {
             self.meters.record(shard, cost, Some(hash), is_read);
         }
+    }
+
+    fn shard_of<'a>(&'a self, account: &'a Account) -> Option<&'a ShardKey> {
+        match account.hash {
+            Some(hash) => self.by_hash.get(&account.shard.namespace, hash),
+            None => Some(&account.shard),
+        }
+    }
+
+    pub(super) fn charge(&self, account: &Account, cost: u64) {
+        if let Some(shard) = self.shard_of(account) {
+            self.meters.record(shard, cost, account.hash, account.is_read);
+        }
+    }
+
+    /// Adds the load and the telemetry to a heartbeat.
+    pub(super) fn fill_load(&self, request: &mut HeartbeatRequest, core: &Core) {
+        let now = Instant::now();
+        let (streams, seconds) = self.ledger.lock().streams(now);
+        for stream in &streams {
+            if let Some(shard) = self.shard_of(stream) {
+                self.meters.count_stream(shard, seconds, stream.hash, stream.is_read);
+            }
+        }
+        self.meters.fill(request, now, |shard| core.shard_epoch(shard));
+        self.ledger.lock().fill(request, now);
     }
 
     /// Applies an action of the core. Returns the holds that its callback must wait for.

@@ -20,7 +20,7 @@ use crate::{
 const NOTHING: [&str; 0] = [];
 /// `api/vectors/keys.json` has the hashes of these keys.
 const LOW_KEY: &str = "ключ";
-const HIGH_KEY: &str = "customer-17";
+pub(super) const HIGH_KEY: &str = "customer-17";
 
 /// Logs its calls in the mesh. A `resize` takes 3 s.
 struct Logger(FakeMesh, Resizing);
@@ -63,7 +63,7 @@ async fn join(mesh: &FakeMesh, resizing: Option<Resizing>) -> Member {
 }
 
 /// Returns a peer that serves all keys as shard 0.
-async fn owner(resizing: Option<Resizing>) -> (FakeMesh, Member) {
+pub(super) async fn owner(resizing: Option<Resizing>) -> (FakeMesh, Member) {
     let mesh = FakeMesh::with([ranged(0, HashRange::ALL, shard("a", 1))]);
     let member = join(&mesh, resizing).await;
     assert_eq!(mesh.log_after(1).await.len(), usize::from(resizing.is_some()));

@@ -30,6 +30,7 @@ pub(super) struct State {
     /// The snapshot of the next watch.
     pub(super) shards: Vec<v1::Shard>,
     pub(super) can_hand_over: bool,
+    pub(super) withholds_lease: bool,
     /// The history mark of the next response, and that of the last heartbeat.
     pub(super) history_marks: (Vec<u8>, Vec<u8>),
     /// The call of the duty that panics, and the one that hangs, such as `start 0`.
@@ -40,6 +41,7 @@ pub(super) struct State {
 
     pub(super) joins: Vec<JoinPeerRequest>,
     pub(super) heartbeats: usize,
+    pub(super) last_heartbeat: HeartbeatRequest,
     /// The failures in the last heartbeat.
     pub(super) failures: Vec<v1::ShardFailure>,
     /// The last report of load by range.
@@ -135,6 +137,7 @@ impl Wire for FakeMesh {
     fn heartbeat(&self, request: HeartbeatRequest) -> BoxFuture<'static, Result<HeartbeatResponse>> {
         let mut state = self.state();
         state.heartbeats += 1;
+        state.last_heartbeat.clone_from(&request);
         state.history_marks.1.clone_from(&request.history_mark);
         state.failures.clone_from(&request.failures);
         if !request.range_loads.is_empty() {
@@ -142,7 +145,7 @@ impl Wire for FakeMesh {
         }
         let is_leaving = request.condition() == presence::Condition::Leaving;
         let response = HeartbeatResponse {
-            lease: LEASE.try_into().ok().filter(|_| !is_leaving),
+            lease: LEASE.try_into().ok().filter(|_| !is_leaving && !state.withholds_lease),
             next: NEXT.try_into().ok(),
             epoch: 1,
             hand_over_ended: !state.can_hand_over,

@@ -19,6 +19,7 @@ from meshkit._member.actions import Start
 from meshkit._member.meter import Counter, Meter
 from meshkit._member.model import Claim, ReadClaim, Shard, ShardKey
 from meshkit._member.ranges import RangeMap, Span
+from meshkit._member.work import Ledger
 from meshkit._token import Token
 
 ClaimT = TypeVar("ClaimT")
@@ -105,6 +106,7 @@ class ClaimTable:
         self._by_hash = RangeMap[Entry]()
         self._removed_while_held: set[Entry] = set()
         self._meter = Meter(clock)
+        self.ledger = Ledger(clock, self.record)
 
     def __contains__(self, key: ShardKey) -> bool:
         return key in self._entries
@@ -172,8 +174,15 @@ class ClaimTable:
 
     def record(self, key: ShardKey, cost: float, hash: int | None, is_read: bool) -> None:
         """With a hash, the cost goes to the shard that has it now, even if the claimed one was split meanwhile."""
-        entry = self._entries.get(key) if hash is None else self._by_hash.get(key[0], hash)
+        entry = self._entry_of(key, hash)
         self._meter.record(entry.counter if entry else None, cost, hash, is_read)
 
+    def _entry_of(self, key: ShardKey, hash: int | None) -> Entry | None:
+        return self._entries.get(key) if hash is None else self._by_hash.get(key[0], hash)
+
     def fill_load(self, request: v1.HeartbeatRequest, epoch_of: Callable[[ShardKey], int]) -> None:
+        for (key, hash, is_read), streams in self.ledger.streams.items():
+            if entry := self._entry_of(key, hash):
+                self._meter.count_streams(entry.counter, streams, hash, is_read)
+        self.ledger.fill(request)
         self._meter.fill(request, (entry.counter for entry in self._entries.values()), epoch_of)

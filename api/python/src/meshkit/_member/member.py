@@ -18,6 +18,7 @@ from meshkit import _loop
 from meshkit._clock import LEASE_CLOCK
 from meshkit._context import ContextLike
 from meshkit._errors import MeshError
+from meshkit._keys import key_hash
 from meshkit._member.claims import ClaimTable, Hold
 from meshkit._member.invoker import Invoker
 from meshkit._member.listener import find_methods
@@ -25,6 +26,7 @@ from meshkit._member.model import Claim, ReadClaim, Report, Shard
 from meshkit._member.options import Options
 from meshkit._member.runner import STOP_OVERRUN_MAX_S, Runner
 from meshkit._member.wire import ClientWire
+from meshkit._member.work import Account, Work
 from meshkit._token import Token
 
 if TYPE_CHECKING:
@@ -303,6 +305,20 @@ class AsyncMember(_BaseMember):
     ) -> Self:
         """Joins `service`; see `meshkit.Member.join`. Nothing keeps running after an error or a cancellation."""
         return await cls(service, listener, endpoint=endpoint, context=context, **options).__aenter__()
+
+    def begin(self, claim: Claim | ReadClaim, key: bytes | str, cost: float = 1, *, read: bool = False) -> Work:
+        """Records a request's cost as `record` does, and measures the request until `end`. Use it on the event loop."""
+        shard, hash, read = claim.shard, key_hash(key), read or isinstance(claim, ReadClaim)
+        account = Account((shard.namespace, int(shard)), hash if shard.is_elastic else None, read)
+        return Work(self._claims().ledger, account, hash, cost)
+
+    async def placeable(self) -> None:
+        """Waits until the mesh counts the peer as alive, and so can give it shards. Report readiness only afterwards.
+
+        It ignores a cordon, and also returns once the peer stops, or after 10 s.
+        """
+        self._check_usable()
+        await self._runner.wait_placeable()
 
     async def wait(self, timeout: float | None = None) -> bool:
         """Returns true once the peer has stopped, or false after `timeout`. Raises the MeshError that ended it."""

@@ -50,12 +50,14 @@ def octiles(samples: Sequence[Sample]) -> list[int]:
 class Counter:
     """The cost of one shard."""
 
-    __slots__ = ("_current", "_previous", "cost", "is_reader", "read_cost", "shard")
+    __slots__ = ("_current", "_previous", "cost", "is_reader", "read_cost", "read_streams", "shard", "streams")
 
     def __init__(self, shard: Span, is_reader: bool, now: float) -> None:
         self.shard = shard
         self.is_reader = is_reader
         self.cost = self.read_cost = 0.0
+        # The open streams that were counted for the next heartbeat.
+        self.streams = self.read_streams = 0
         # The time and both costs at the start of the last two periods.
         self._previous = self._current = (now, 0.0, 0.0)
 
@@ -66,7 +68,9 @@ class Counter:
             self._previous, self._current = self._current, (now, cost, read_cost)
         since, before, read_before = self._previous
         span = max(now - since, _SPAN_MIN_S)
-        return max(cost - before, 0) / span, max(read_cost - read_before, 0) / span
+        streams, read_streams = self.streams, self.read_streams
+        self.streams = self.read_streams = 0
+        return max(cost - before, 0) / span + streams, max(read_cost - read_before, 0) / span + read_streams
 
 
 class _Rate(NamedTuple):
@@ -86,6 +90,7 @@ class Meter:
         self._threshold = 0.0
         self._random = Random().random
         self._ranges_due = -math.inf
+        self._filled_at = clock()
 
     def record(self, counter: Counter | None, cost: float, hash: int | None, is_read: bool) -> None:
         if not 0 <= cost <= FIGURE_MAX:
@@ -96,8 +101,22 @@ class Meter:
         counter.cost += cost
         if is_read or counter.is_reader:
             counter.read_cost += cost
+        if hash is not None:
+            self._sample(counter, cost, hash)
+
+    def count_streams(self, counter: Counter, streams: int, hash: int | None, is_read: bool) -> None:
+        """Adds a key's open streams to the next heartbeat, each as a load of 1."""
+        counter.streams += streams
+        if is_read or counter.is_reader:
+            counter.read_streams += streams
+        if hash is not None:
+            samples, seconds = min(streams, _SAMPLES_MIN), self._clock() - self._filled_at
+            for _ in range(samples):
+                self._sample(counter, seconds * streams / samples, hash)
+
+    def _sample(self, counter: Counter, cost: float, hash: int) -> None:
         threshold = self._threshold
-        if hash is not None and self._random() * threshold < cost:
+        if self._random() * threshold < cost:
             self._samples.append(Sample(counter.shard.key[0], hash, max(cost, threshold), self._clock()))
 
     def fill(
@@ -107,14 +126,14 @@ class Meter:
 
         Before the first cost, only the server of an elastic shard reports: while an owner does not, no key gets readers.
         """
-        now = self._clock()
+        now = self._filled_at = self._clock()
         rates = [_Rate(*counter.rates(now), counter) for counter in counters]
         elastic = [rate for rate in rates if rate.counter.shard.is_elastic]
         if not self._has_costs and (not elastic or request.load):
             return
         total = sum(rate.total for rate in rates)
         request.capacity = request.capacity or _CAPACITY_DEFAULT
-        request.load = request.load or min(math.ceil(total), FIGURE_MAX)
+        request.load = request.load or min(max(int(total + 0.5), int(total > 0)), FIGURE_MAX)
 
         def load_of(rate: float) -> int:
             return min(int(rate * request.load / total), request.load) if rate and total else 0

@@ -20,7 +20,7 @@ ShardKey = tuple[str, int]
 FIGURE_MAX = 2**53 - 1
 """The leader refuses a heartbeat with a larger figure."""
 
-_TELEMETRY_MAX = 32
+TELEMETRY_MAX = 32
 _TELEMETRY_NAME_BYTES_MAX = 64
 
 
@@ -126,8 +126,8 @@ class Report:
     telemetry: Mapping[str, int] = field(default_factory=dict)
 
     def __post_init__(self) -> None:
-        if len(self.telemetry) > _TELEMETRY_MAX:
-            raise ValueError(f"cannot report {len(self.telemetry)} telemetry figures: the limit is {_TELEMETRY_MAX}")
+        if len(self.telemetry) > TELEMETRY_MAX:
+            raise ValueError(f"cannot report {len(self.telemetry)} telemetry figures: the limit is {TELEMETRY_MAX}")
         for name, value in [("capacity", self.capacity), ("load", self.load), *self.telemetry.items()]:
             if not (
                 isinstance(name, str) and name.isprintable() and 0 < len(name.encode()) <= _TELEMETRY_NAME_BYTES_MAX

@@ -25,9 +25,13 @@ impl Api {
         let view = self.core.handle.confirm_active(rpc.call.deadline).await??;
         require_namespace(&view.state().mesh, &id)?;
         let heat = self.core.rebalancer.heat(&id);
-        let columns = heat.columns.into_iter().map(|(wall_ms, loads)| Column {
+        let columns = heat.columns.into_iter().map(|(wall_ms, loads_milli)| Column {
             at: Some(convert::time(wall_ms)),
-            loads,
+            loads: whole_units(&loads_milli),
+            loads_milli: loads_milli
+                .into_iter()
+                .map(|load| load.min(super::FIGURE_MAX))
+                .collect(),
         });
         let response = v1::GetShardHeatResponse {
             columns: columns.collect(),
@@ -36,6 +40,16 @@ impl Api {
         };
         Ok(self.respond_at(view.position().revision, response))
     }
+}
+
+/// Rounds thousandths, and carries each remainder to the next value.
+fn whole_units(loads_milli: &[u64]) -> Vec<u64> {
+    let mut carry = 500;
+    let round = |load: &u64| {
+        carry = load.saturating_add(carry % 1_000);
+        carry / 1_000
+    };
+    loads_milli.iter().map(round).collect()
 }
 
 fn mark(mark: &HeatMark) -> Mark {

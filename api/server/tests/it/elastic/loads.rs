@@ -78,6 +78,7 @@ async fn shard_loads_skip_unused_numbers_and_rank_the_heaviest() {
     let heat = get(&world, "/meshkit/shards:heat?namespace=orders").await;
     let loads = &heat["columns"][0]["loads"];
     assert_eq!((&loads[0], &loads[16]), (&json!(25), &json!(250)));
+    assert_eq!(heat["columns"][0]["loadsMilli"][0], 25_000);
     let missing = world
         .call(READ, "GET", "/meshkit/shards:heat?namespace=none", None)
         .await;

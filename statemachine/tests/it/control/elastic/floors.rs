@@ -4,7 +4,7 @@ use meshkit_statemachine::record::Elastic;
 
 use super::{BACKGROUND, KEY, background};
 use crate::control::{
-    simulation::{HOUR, MINUTE, SECOND, Simulation},
+    simulation::{HOUR, MINUTE, PROPOSE, SECOND, Simulation},
     traffic::{Traffic, hash_of},
 };
 
@@ -111,4 +111,41 @@ fn key_with_30_percent_of_the_load_is_isolated_in_30_s_and_spread_over_readers_i
     simulation.add_keys([], 100);
     let cooled_ms = simulation.until(6 * MINUTE, |simulation| !has_readers(simulation));
     assert!(cooled_ms >= 5 * MINUTE, "{cooled_ms}");
+}
+
+/// Starts ten peers with the default mode, one after another, and heats a key. Returns the peak 120 s later.
+fn peak_in_new_fleet(key: u64, join_every_s: u64, is_idle_before: bool, age_s: u64) -> u64 {
+    let elastic = Elastic {
+        readers_max: 8,
+        ..Elastic::default()
+    };
+    let mut simulation = Simulation::elastic(elastic, Traffic::new(background().filter(|_| !is_idle_before)));
+    simulation.set("rebalance.mode", PROPOSE);
+    (simulation.tick_ms, simulation.noise_percent) = (SECOND, 30);
+    for peer in 0..10 {
+        simulation.add_peers(peer..peer + 1);
+        simulation.run(join_every_s * SECOND);
+    }
+    simulation.run(age_s * SECOND);
+    simulation.add_keys([(key, BACKGROUND * 3 / 7)], 100);
+    let isolated_ms = simulation.until(30 * SECOND, |simulation| simulation.is_isolated(key));
+    simulation.run(120 * SECOND - isolated_ms);
+    simulation.extremes().1
+}
+
+#[test]
+fn key_that_turns_hot_in_a_new_fleet_is_spread_in_120_s_without_a_plan_for_load() {
+    let mut peaks = Vec::new();
+    for (join_every_s, is_idle_before) in [(0, true), (1, true), (1, false), (4, true), (4, false)] {
+        for age_s in [0, 5, 10, 15, 20, 25, 30, 35, 40, 45, 50, 60, 120] {
+            peaks.push(peak_in_new_fleet(
+                hash_of(age_s + 1_000_000),
+                join_every_s,
+                is_idle_before,
+                age_s,
+            ));
+        }
+    }
+    println!("peaks {peaks:?}");
+    assert!(peaks.iter().all(|peak| *peak <= 130), "{peaks:?}");
 }
