@@ -66,8 +66,11 @@ def start_fleet(service: Service, size: int) -> list[Agent]:
 
 
 @contextmanager
-def clients(service: Service, with_sockets: bool) -> Iterator[list[str]]:
-    """Sends requests, none of which may fail. Yields a list that gets the key of each WebSocket that was cut."""
+def clients(service: Service, with_sockets: bool, rounds: int = 4) -> Iterator[list[str]]:
+    """Sends requests, none of which may fail. Yields a list that gets the key of each WebSocket that was cut.
+
+    Each key first gets `rounds` requests, from which the mesh learns the load of its shard.
+    """
     proxy, is_over = service.proxy("--key", "path:2"), threading.Event()
     cuts: list[str] = []
     counts: Counter[str] = Counter()
@@ -87,7 +90,8 @@ def clients(service: Service, with_sockets: bool) -> Iterator[list[str]]:
                 assert b" 101 " in data.readline()
                 while data.readline().strip():
                     pass
-                while not is_over.wait(2):
+                while not is_over.is_set():
+                    is_over.wait(2)
                     stream.sendall(PING)
                     if (frame := data.read(4)) == CLOSE_1012:
                         cuts.append(key)
@@ -97,7 +101,7 @@ def clients(service: Service, with_sockets: bool) -> Iterator[list[str]]:
     with ThreadPoolExecutor(len(KEYS) + 1) as pool:
         tasks = [pool.submit(send_requests), *(pool.submit(chat, key) for key in KEYS if with_sockets)]
         try:
-            wait_for(lambda: len(counts) == len(KEYS) or tasks[0].done())
+            wait_for(lambda: counts[KEYS[-1]] >= rounds or tasks[0].done(), 2 * RAMP)
             yield cuts
         finally:
             is_over.set()
@@ -133,10 +137,10 @@ def stateful_set(service: Service, old: list[Agent]) -> list[Agent]:
     return new
 
 
-# A fifth of the shards must move twice if the first pod stops early, and another fifth if the last one starts late.
+# The fewest moves per shard that keep the running pods even: see docs/concepts/placement-rules.md.
 @pytest.mark.parametrize(
     ("deploy", "fewest", "with_sockets"),
-    [(surge_of_one, 1, False), (surge_of_one, 1, True), (kubernetes_defaults, 1.2, False), (stateful_set, 1.4, False)],
+    [(surge_of_one, 1, False), (surge_of_one, 1, True), (kubernetes_defaults, 1.35, False), (stateful_set, 1.4, False)],
 )
 def test_deploy_makes_few_moves_and_fails_no_request(
     service: Service, deploy: Callable[[Service, list[Agent]], list[Agent]], fewest: float, with_sockets: bool
@@ -157,7 +161,7 @@ def test_pods_become_even_after_a_crashing_version_is_rolled_back(service: Servi
         for pod in pods:
             pod.process.kill()
         pods = start_all(service, "pod-1", "pod-2")
-    with clients(service, with_sockets=False):
+    with clients(service, with_sockets=False, rounds=0):
         assert "kept dying" in explain(service, healthy)
         wait_until_even(service, [healthy, *pods])
 

@@ -90,6 +90,17 @@ async def join(listener: object = None, **options: Any) -> aio.Member:
     return member
 
 
+@virtual
+async def test_placeable_waits_for_a_lease_for_at_most_ten_seconds(wire: FakeWire) -> None:
+    wire.response.lease.seconds = 0
+    async with await join() as member:
+        began = clock().time()
+        await member.placeable()
+        assert round(clock().time() - began) == 10
+        wire.response.lease.seconds = 10
+        await asyncio.wait_for(member.placeable(), 2)
+
+
 @pytest.mark.parametrize("code", ["service_unknown", "scope_missing", "unauthenticated", "join_limit"])
 @virtual
 async def test_final_refusal_fails_the_join_at_once(wire: FakeWire, code: str) -> None:

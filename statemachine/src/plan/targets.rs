@@ -4,13 +4,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::shards::PlacementPeers;
+use super::{hand_over::is_handing_over, shards::PlacementPeers};
 use crate::{
     MeshState, NamespaceId, PeerId,
     load::{Exclusion, LoadUnit, Loads, PeerLoad, scale},
     record::{NamespaceSpec, Shard, StrategyKind},
     strategy::Member,
 };
+
+/// A peer counts as another one's replacement for at most this long after it joined.
+const REPLACEMENT_AGE_MAX_MS: u64 = 600_000;
 
 /// A peer's readiness for more shards, by its latest report. The best comes first.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -120,6 +123,8 @@ struct Candidate {
     readiness: Readiness,
     /// False if the namespace prefers another region.
     in_region: bool,
+    /// The time since its process joined; none if an operator registered it.
+    age_ms: Option<u64>,
     capacity: u64,
     assigned: AssignedLoad,
     /// The top of its band, and its limit of shards, once every shard that needs an owner has one.
@@ -130,6 +135,12 @@ impl Candidate {
     /// Returns a load relative to the peer's capacity.
     fn fullness(&self, load: u64) -> u128 {
         (u128::from(load) << 32) / u128::from(self.capacity)
+    }
+
+    /// Returns true if the peer is so much younger than a stopping one that the same deploy is unlikely to stop it too.
+    fn replaces(&self, stopping: &Self) -> bool {
+        let ages = self.age_ms.zip(stopping.age_ms);
+        ages.is_some_and(|(own_ms, other_ms)| own_ms < REPLACEMENT_AGE_MAX_MS.min(other_ms / 2))
     }
 }
 
@@ -176,6 +187,10 @@ impl<'a, 'l> Targets<'a, 'l> {
         let candidates = all().map(|(id, member)| Candidate {
             readiness: Readiness::of(loads, id),
             in_region: region.is_none_or(|region| member.region == region),
+            age_ms: mesh
+                .peer(id)
+                .and_then(|peer| peer.joined.as_ref())
+                .map(|joined| mesh.stamp().mesh_time_ms.saturating_sub(joined.at.mesh_time_ms)),
             capacity: capacity(id)
                 .unwrap_or_else(|| scale(member.weight.into(), capacities, weights))
                 .max(1),
@@ -251,7 +266,9 @@ impl<'a, 'l> Targets<'a, 'l> {
         self.candidates[member].readiness.accepts_shards()
     }
 
-    /// Returns the member that is emptiest with the shard. A holder of a copy goes first, if it stays within its band.
+    /// Returns the member that is emptiest with the shard.
+    ///
+    /// A holder of a copy goes first, and then a replacement of a stopping owner, if they stay within their band.
     pub fn choose(&self, shard: &Shard, has_serving_owner: bool) -> Option<usize> {
         self.choose_among(shard, has_serving_owner, |_| true)
     }
@@ -275,6 +292,11 @@ impl<'a, 'l> Targets<'a, 'l> {
             .filter_map(|peer| self.members.index(peer))
             .collect();
         let members = &self.members.members;
+        let stopping = shard
+            .owner
+            .as_ref()
+            .filter(|owner| is_handing_over(self.projection.loads, owner))
+            .and_then(|owner| self.members.index(owner));
         let ready = self
             .eligible_candidates()
             .filter(|(index, candidate)| candidate.readiness == self.best && test(&self.members.ids[*index]));
@@ -288,7 +310,8 @@ impl<'a, 'l> Targets<'a, 'l> {
                 && copies
                     .iter()
                     .any(|copy| copy != index && same_zone(&members[*copy], &members[*index]));
-            let fits = holding.load + load <= limit.load;
+            let is_replacement = stopping.is_some_and(|owner| candidate.replaces(&self.candidates[owner]));
+            let fits = holding.load + load <= limit.load || (is_replacement && load == 0);
             let has_too_many = holding.shards >= limit.shards;
             let fullness = candidate.fullness(holding.load + load);
             (
@@ -296,7 +319,9 @@ impl<'a, 'l> Targets<'a, 'l> {
                 !fits,
                 fits && has_too_many,
                 !(fits && copies.contains(index)),
+                !(fits && is_replacement),
                 fullness,
+                !is_replacement,
                 holding.shards,
             )
         });

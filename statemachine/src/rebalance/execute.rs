@@ -7,8 +7,8 @@ use crate::{
     MeshState, PeerId, Stamp,
     plan::move_limits::RunningMoves,
     record::{
-        Guardrail, GuardrailRule, MoveFailure, MoveReason, MoveState, Plan, PlanBody, PlanEnd, PlanState, PlannedMove,
-        Shard, SkipReason,
+        Guardrail, GuardrailRule, MoveFailure, MoveReason, MoveState, MoveStep, Plan, PlanBody, PlanEnd, PlanPurpose,
+        PlanState, PlannedMove, Shard, SkipReason,
     },
 };
 
@@ -96,12 +96,8 @@ impl<'a> Chooser<'a, '_> {
             let planned = self.body.moves.get(index as usize)?;
             // Half a swap may be worse than none, so the second half ignores pause, throttle and trial.
             if planned.reason != MoveReason::SwapBack {
-                let trial_runs = plan
-                    .execution
-                    .running
-                    .first()
-                    .is_some_and(|first| *first < plan.trial_moves());
-                let waits = (trial_runs && index >= plan.trial_moves()) || self.step.begin.len() >= BEGIN_MAX;
+                let waits =
+                    (index >= plan.trial_moves() && self.is_trial_running()) || self.step.begin.len() >= BEGIN_MAX;
                 if plan.paused || throttle.is_some() || waits {
                     return throttle.filter(|_| !plan.paused).cloned();
                 }
@@ -126,6 +122,19 @@ impl<'a> Chooser<'a, '_> {
             }
             execution.cursor += 1;
         }
+    }
+
+    /// Returns true if the plan's other moves must wait for its trial.
+    ///
+    /// A fill's trial tests the newcomer. From feature level 5, it does not wait for the old owners to drain their streams.
+    fn is_trial_running(&self) -> bool {
+        let (mesh, plan) = (self.mesh, &self.step.plan);
+        let ends_when_prepared = plan.purpose == PlanPurpose::Newcomers && mesh.feature_level() >= 5;
+        let mut trial = in_flight(mesh, plan).take_while(|(index, _)| *index < plan.trial_moves());
+        trial.any(|(_, planned)| {
+            let moving = mesh.shard(&planned.shard).and_then(|shard| shard.moving.as_ref());
+            !ends_when_prepared || moving.is_none_or(|moving| moving.step == MoveStep::Preparing)
+        })
     }
 
     /// Returns the shard if the move, and the other half of its swap, may begin now.

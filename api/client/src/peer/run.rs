@@ -46,6 +46,8 @@ const STOP_GRACE: Duration = Duration::from_secs(10);
 pub(super) struct Contact {
     pub(super) has_heartbeat: bool,
     has_view: bool,
+    /// True once the mesh has granted a lease, which it does only for a peer that is alive.
+    pub(super) has_lease: bool,
     /// The last failure of a heartbeat or of the watch.
     pub(super) last_error: Option<Error>,
     /// The last history mark from a leader. It outlasts a rejoin, which a rolled-back cluster may have caused.
@@ -55,7 +57,7 @@ pub(super) struct Contact {
 impl Contact {
     /// Resets the state after a rejoin. Keeps the last error, in case the join times out before another error occurs.
     pub(super) fn restart(&mut self) {
-        (self.has_heartbeat, self.has_view) = (false, false);
+        (self.has_heartbeat, self.has_view, self.has_lease) = (false, false, false);
     }
 
     pub(super) fn is_complete(&self) -> bool {
@@ -241,8 +243,11 @@ impl PeerTask {
 
     fn handle_event(&mut self, event: Event) {
         let must_leave = self.is_member && event == Event::Refused && !self.core.is_leaving();
-        if let Event::Answered { .. } = event {
-            self.contact.send_modify(|contact| contact.has_heartbeat = true);
+        if let Event::Answered { lease, .. } = event {
+            self.contact.send_modify(|contact| {
+                contact.has_heartbeat = true;
+                contact.has_lease |= !lease.is_zero();
+            });
         }
         let actions = self.core.on(self.started.elapsed(), event);
         let has_view = self.core.has_view();

@@ -244,6 +244,13 @@ rules! {
     SplitRate: "split_rate", Count,
         "{namespace} needs {measured} splits, and makes at most {limit} in 5 seconds",
         "wait for the next splits";
+    // A newcomer's first fill waits. These rules appear only in explanations.
+    CrashLoop: "crash_loop", Millis,
+        "earlier processes of {peer} kept dying, so it is filled once it has run for {limit}",
+        "wait, and read the log of the process that crashed";
+    Deploy: "deploy", Millis,
+        "a peer of its service has just stopped, so {peer} waits up to {limit} for the shards of the next one",
+        "wait, or shorten `rebalance.ramp`";
 }
 
 impl Guardrail {

@@ -44,10 +44,12 @@ pub struct Recovery {
     pub early_deaths: u32,
 }
 
-/// The delay before a name is filled after two early deaths. It doubles with each further one.
-const FILL_DELAY: Backoff = Backoff::from_secs(15, 300);
-/// A death is early if it comes within this time after the delay, in ms. It covers the default ramp and lease.
+/// The delay before a name is filled after two early deaths, and after more. A repaired program must wait as long.
+const FILL_DELAY: Backoff = Backoff::from_secs(15, 30);
+/// A death is early if it comes within this time after the join, in ms. It covers the default ramp and lease.
 const PROBATION_MS: u64 = 120_000;
+/// Two early deaths extend the probation, and each further one doubles the extension. Apply depends on both values.
+const PROBATION_EXTENSION: Backoff = Backoff::from_secs(15, 300);
 
 impl JoinedProcess {
     /// Returns true if the process has reported that it stopped for good.
@@ -66,7 +68,9 @@ impl JoinedProcess {
     /// Returns true if a death at this mesh time is an early one.
     #[must_use]
     pub fn is_on_probation(&self, at_ms: u64) -> bool {
-        at_ms < self.fill_after_ms().unwrap_or(self.at.mesh_time_ms) + PROBATION_MS
+        let doublings = self.recovery.early_deaths.checked_sub(2);
+        let extension_ms = doublings.map_or(0, |doublings| PROBATION_EXTENSION.delay_ms(doublings));
+        at_ms < self.at.mesh_time_ms + PROBATION_MS + extension_ms
     }
 
     /// Returns true if the peer may become alive, and so get a lease.

@@ -164,6 +164,14 @@ impl Control {
         // Without the scorer, an overloaded peer may seem to be within its band.
         guardrails.extend(input.scorer_failure());
         guardrails.extend(shown.iter().filter_map(|peer| self.throttle(peer.pool?)));
+        // A delayed newcomer is also the reason why the other peers of its pool carry too much.
+        let pools = BTreeSet::from_iter(shown.iter().map(|peer| peer.pool));
+        let newcomers = self.newcomers.peers().filter(|id| pools.contains(&input.pool_of(id)));
+        let (own, others): (Vec<&PeerId>, Vec<&PeerId>) =
+            newcomers.partition(|id| shown.iter().any(|peer| peer.id == **id));
+        let has_excess = shown.iter().any(|peer| peer.load > peer.full_share);
+        let delayed = own.into_iter().chain(others.into_iter().filter(|_| has_excess));
+        guardrails.extend(delayed.filter_map(|id| self.newcomers.delay(input, id)).take(PEERS_MAX));
         let (helped, for_all) = (draft.peers(), relief::mesh_guardrails(input));
         let unheard = input
             .recent

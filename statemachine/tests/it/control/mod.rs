@@ -2,6 +2,7 @@
 
 mod crowd;
 mod damping;
+mod deploys;
 mod elastic;
 mod explain;
 mod gate;

@@ -91,7 +91,7 @@ fn repeated_join_keeps_the_first_lease() {
 }
 
 #[test]
-fn name_whose_processes_keep_dying_is_filled_later_each_time() {
+fn name_whose_processes_keep_dying_is_filled_up_to_30_seconds_later() {
     let world = &mut running(1, 1);
     let mut restart = |process: u8, after_ms: u64| {
         world.now_ms += after_ms;
@@ -103,7 +103,7 @@ fn name_whose_processes_keep_dying_is_filled_later_each_time() {
             .map(|after_ms| (after_ms - joined.at.mesh_time_ms) / 1_000)
     };
     let delays: Vec<_> = (1..=5).map(|process| restart(process, 3_000)).collect();
-    assert_eq!(delays, [None, None, Some(15), Some(30), Some(60)]);
+    assert_eq!(delays, [None, None, Some(15), Some(30), Some(30)]);
     assert_eq!(restart(6, 180_000), None);
 }
 

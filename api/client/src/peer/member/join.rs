@@ -242,6 +242,7 @@ impl Join {
             duty: self.duty.map(isolate),
             drain: self.drain,
             serving: serving.clone(),
+            contact: watch::Sender::default(),
             report: self.report,
             timeout: self.timeout,
             stop_within: self.stop_within,
@@ -250,11 +251,13 @@ impl Join {
             failure,
             pending_join: Some(report_join),
         };
+        let contact = supervisor.contact.subscribe();
         tokio::spawn(async move { report_outcome.send_replace(Some(supervisor.run().await)) });
         Ok(Member {
             id: joined.await.map_err(|_| task_lost())??.into(),
             service,
             serving,
+            contact,
             stop,
             outcome,
             holder: None,

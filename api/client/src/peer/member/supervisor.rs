@@ -33,6 +33,7 @@ pub(super) struct Supervisor {
     pub(super) duty: Option<IsolatedDuty>,
     pub(super) drain: Option<Arc<dyn Drain>>,
     pub(super) serving: Serving,
+    pub(super) contact: watch::Sender<Contact>,
     pub(super) report: Arc<dyn Fn() -> Report + Send + Sync>,
     pub(super) timeout: Duration,
     pub(super) stop_within: Duration,
@@ -71,7 +72,7 @@ impl Supervisor {
     /// Runs until the peer stops or fails. Sets `leave` only while it is safe to free the name.
     async fn run_membership(&mut self, leave: &mut Option<BoxFuture<'static, Result<()>>>) -> Result<()> {
         let deadline = Instant::now() + self.timeout;
-        let contact = watch::Sender::default();
+        let contact = self.contact.clone();
         while let Some(admission) = self.register(deadline).await? {
             self.request.id = admission.id;
             contact.send_modify(Contact::restart);

@@ -52,6 +52,17 @@ async fn join_sends_its_options_and_prefers_the_given_name_to_the_variable() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn placeable_waits_for_a_lease_for_at_most_ten_seconds() {
+    let (mesh, began) = (FakeMesh::default(), Instant::now());
+    mesh.state().withholds_lease = true;
+    let member = mesh.member().await.unwrap();
+    member.placeable().await;
+    assert_eq!(began.elapsed().as_secs(), 10);
+    mesh.state().withholds_lease = false;
+    timeout(s(5), member.placeable()).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
 async fn join_waits_until_its_timeout_only_for_transient_errors() {
     let transient = ["unavailable", "deadline_exceeded", "rate_limited", "name_in_use"];
     let permanent = [

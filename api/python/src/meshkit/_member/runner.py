@@ -23,6 +23,7 @@ from meshkit._tasks import within
 _log = logging.getLogger("meshkit")
 
 _JOIN_ATTEMPT_S = 5
+_PLACEABLE_WAIT_MAX_S = 10
 # The time that stop callbacks get after a hand-over of any length, and when the process or the loop exits.
 _STOP_GRACE_S = 10
 _EXIT_GRACE_S = 2
@@ -65,6 +66,13 @@ class Runner:
             raise
         if self.error and not self._has_joined:
             raise self.error
+
+    async def wait_placeable(self) -> None:
+        """Waits for a lease, which the mesh grants only to a peer that is alive."""
+        await self._until(
+            lambda: self._stop_deadline or (self._session and self._session.core.lease_until()),
+            self._clock() + _PLACEABLE_WAIT_MAX_S,
+        )
 
     def stop(self, has_crashed: bool = False) -> None:
         """The first call decides between a hand-over and a crash."""
