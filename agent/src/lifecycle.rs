@@ -25,6 +25,7 @@ use crate::{
     health::{Check, Sickness},
     http::{
         self,
+        incoming::ClientBody,
         listener::{Listener, Server},
         sockets::Socket,
     },
@@ -85,13 +86,14 @@ fn serve(listener: Listener, relay: &Arc<Relay>, service: Option<Arc<dyn Upstrea
     let relay = Arc::clone(relay);
     listener.serve(Socket::incoming, move |request, client| {
         let (relay, mut service) = (Arc::clone(&relay), service.clone());
-        async move { relay.handle(request, client, &mut service).await }
+        async move { relay.handle(ClientBody::wrap(request), client, &mut service).await }
     })
 }
 
 /// Forwards requests for the time of `--linger`, and then finishes the running ones.
 async fn linger(server: &Server, relay: &Relay, options: &RoutingOptions) {
     relay.begin_leaving();
+    server.dismiss_http2();
     sleep(options.linger).await;
     tokio::join!(server.close(options.stop_timeout()), relay.close_streams());
 }
@@ -190,7 +192,7 @@ impl Agent {
         let outcome = tokio::select! {
             biased;
             ending = service.ending() => Err(ending),
-            handed_over = self.serve_and_hand_over(&member, signals) => Ok(handed_over),
+            handed_over = self.serve_and_hand_over(&member, Some(&server), signals) => Ok(handed_over),
         };
         self.admin.set_ready(false);
         let result = match outcome {
@@ -264,7 +266,8 @@ impl Agent {
         let routed = listener
             .map(|listener| self.accept(listener, &member, processes.clone()))
             .transpose()?;
-        let result = self.serve_and_hand_over(&member, signals).await;
+        let server = routed.as_ref().map(|(_, server)| server);
+        let result = self.serve_and_hand_over(&member, server, signals).await;
         processes.kill_all().await;
         if let Some((relay, server)) = routed {
             signals.or(linger(&server, &relay, &self.options.routing)).await;
@@ -301,7 +304,7 @@ impl Agent {
     }
 
     /// Serves until a signal comes or the peer fails. A second signal ends the hand-over.
-    async fn serve_and_hand_over(&self, member: &Member, signals: &mut Signals) -> Result<()> {
+    async fn serve_and_hand_over(&self, member: &Member, server: Option<&Server>, signals: &mut Signals) -> Result<()> {
         let serve = async {
             // A deploy stops the next instance once this one is ready, and its shards should come here.
             member.placeable().await;
@@ -314,6 +317,7 @@ impl Agent {
             return result;
         }
         tracing::info!("handing the shards over");
+        server.inspect(|server| server.dismiss_http2());
         signals.or(member.stop()).await.unwrap_or(Ok(()))
     }
 

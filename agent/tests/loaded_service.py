@@ -25,6 +25,9 @@ async def socket(request: web.Request) -> web.WebSocketResponse:
     response = web.WebSocketResponse()
     await response.prepare(request)
     async for _ in response:
+        if (FOLDER / f"{NAME}-fails").exists():
+            await response.close(code=1011)
+            break
         await response.send_str(NAME)
     return response
 

@@ -159,6 +159,14 @@ def test_bad_canary_gets_no_more_shards_until_it_recovers(service: Service, faul
         within(RAMP_S, lambda: servers[-512:].count("d"), 104, 160)
 
 
+def test_streams_that_fail_after_a_good_start_are_errors(service: Service) -> None:
+    service.create(1)
+    (service.folder / "a-fails").touch()
+    agent = start(service, "a")
+    with running(agent, *(idle_socket(key, {}) for key in KEYS[:8])):
+        within(30, lambda: presence(service, agent).telemetry.get("errors_permille", 0), 450, 550)
+
+
 def test_bad_keys_condemn_no_peer_and_a_drain_ends_even_if_all_peers_fail(service: Service) -> None:
     agents, servers = start_three(service), list[str]()
 

@@ -23,9 +23,15 @@ from calls import (
     open_channel,
     open_websocket,
 )
-from devmesh import wait_for
+from devmesh import run, wait_for
 
 BODIES = [os.urandom(size) for size in (100, 65_537, 200_000, 6_000_000)]
+WATCH_AND_STOP = """
+const session = require("node:http2").connect(process.argv[1]).once("goaway", () => console.log("goaway"));
+session.request({ ":method": "POST", ":path": "/Watch/k", "content-type": "application/grpc" }).end()
+  .once("data", () => process.kill(Number(process.argv[2])))
+  .on("trailers", (trailers) => console.log(trailers["grpc-status"]));
+"""
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
@@ -117,6 +123,13 @@ def test_slow_transfers_before_and_during_a_move_delay_other_requests_under_2_s(
     assert_served_for(1.5, service, other)
     finish_second()
     service.wait_for_owners(other)
+
+
+@needs("typescript")
+def test_grpc_client_is_told_to_go_away_before_a_stop_cuts_its_watch(service: Service) -> None:
+    owner, _ = service.pair("--drain", "1s", command=grpc_service(service))
+    events = run("node", "-e", WATCH_AND_STOP, f"http://{HOST}:{owner.port}", str(owner.process.pid))
+    assert events.split() == ["goaway", "14"]
 
 
 def freeze(service: Service, owner: Agent, heir: Agent) -> None:

@@ -3,7 +3,9 @@
 import hashlib
 import json
 import queue
+import socket
 import ssl
+import sys
 import time
 from contextlib import closing, suppress
 from http.client import HTTPSConnection
@@ -19,6 +21,16 @@ HTTP2_GET = """
 const session = require("node:http2").connect(process.argv[1]);
 const stream = session.request({ ":path": "/echo/k", ":authority": process.argv[2] }, { endStream: false });
 stream.end("query").on("end", () => session.close()).pipe(process.stdout);
+"""
+# Saves the bytes of each connection, and notes its end.
+RECORDER = """
+import socket, sys
+server, file = socket.create_server(("127.0.0.1", int(sys.argv[1]))), open(sys.argv[2], "ab", 0)
+while True:
+    with server.accept()[0] as connection:
+        while data := connection.recv(4096):
+            file.write(data)
+    file.write(b"closed")
 """
 # The error codes of HTTP/2, and the statuses that gRPC gives them.
 RESETS = {
@@ -91,6 +103,24 @@ def test_grpc_reset_keeps_its_status_before_and_after_the_first_message(service:
                 messages.put(None)
                 assert call.code() == status, (address, when, call.details())
         echo_grpc(channel)
+
+
+def test_upload_that_its_client_resets_without_an_error_never_ends_at_the_service(service: Service) -> None:
+    def frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
+        return len(payload).to_bytes(3, "big") + bytes([kind, flags, 0, 0, 0, stream]) + payload
+
+    received = service.folder / "received"
+    received.touch()
+    service.create(1)
+    agent = service.start("a", command=[sys.executable, "-c", RECORDER, "{port}", str(received)])
+    service.wait_for_owners(agent)
+    with socket.create_connection((HOST, agent.port), WAIT_S) as client:
+        post = frame(1, 4, 1, b"\x83\x86\x04\x05/up/k\x01\x01h")
+        client.sendall(b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n" + frame(4, 0, 0, b"") + post + frame(0, 0, 1, b"half"))
+        wait_for(lambda: received.read_bytes().endswith(b"half\r\n"))
+        client.sendall(frame(3, 0, 1, bytes(4)))
+        wait_for(lambda: not received.read_bytes().endswith(b"half\r\n"))
+    assert b"half\r\nclosed" in received.read_bytes()
 
 
 def issue_certificate(folder: Path) -> ssl.SSLContext:

@@ -210,6 +210,10 @@ impl Custody {
         self.changes.send_replace(());
     }
 
+    pub fn is_handing_over(&self) -> bool {
+        self.machine.lock().hand_over.is_some()
+    }
+
     fn read_lease(&self) -> Option<Instant> {
         let mut seen = self.leased_until.lock();
         *seen = self.serving.get().filter(|_| self.is_exclusive)?.until().max(*seen);

@@ -28,13 +28,13 @@ enum Place {
 }
 
 impl Place {
-    /// Moves over the bytes, until `passes` refuses a frame's first byte. Returns the number of bytes before that.
-    fn advance(&mut self, bytes: &[u8], mut passes: impl FnMut(u8) -> bool) -> usize {
+    /// Moves over the bytes, until `passes` refuses a frame. Returns the number of bytes before that.
+    fn advance(&mut self, bytes: &[u8], mut passes: impl FnMut(&[u8]) -> bool) -> usize {
         let mut at = 0;
         while let Some(&byte) = bytes.get(at) {
             let mut step = 1;
             let next = match *self {
-                Self::Start if !passes(byte) => break,
+                Self::Start if !passes(&bytes[at..]) => break,
                 Self::Start => Self::Length,
                 Self::Length => match (byte & 0x7f, u64::from(byte >> 7) * 4) {
                     (length @ ..126, mask_bytes) => Self::Rest(u64::from(length) + mask_bytes),
@@ -89,13 +89,13 @@ impl Frames {
         self.place == Place::Start && !self.is_unflushed
     }
 
-    /// Copies frames until `passes` refuses one by its first byte. The sender's end is an error.
+    /// Copies frames until `passes` refuses one by its start, of at least one byte. The sender's end is an error.
     pub fn poll_copy(
         &mut self,
         cx: &mut Context<'_>,
         from: &mut (impl AsyncRead + Unpin),
         to: &mut (impl AsyncWrite + Unpin),
-        mut passes: impl FnMut(u8) -> bool,
+        mut passes: impl FnMut(&[u8]) -> bool,
     ) -> Poll<io::Result<()>> {
         let (mut space, mut to) = ([MaybeUninit::uninit(); READ_BYTES_MAX], Pin::new(to));
         loop {
@@ -159,7 +159,7 @@ mod tests {
             let sent = [wanted.clone(), frame(0x88, 2, false)].concat();
             let (mut place, mut passed, mut starts) = (Place::Start, 0, 0);
             for read in sent.chunks(read_bytes) {
-                let taken = place.advance(read, |first| { starts += 1; first == 0x82 });
+                let taken = place.advance(read, |first| { starts += 1; first[0] == 0x82 });
                 passed += taken;
                 if taken < read.len() {
                     break;

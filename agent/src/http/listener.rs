@@ -5,16 +5,13 @@ use std::{
     io,
     net::SocketAddr,
     pin::pin,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
 use api_client::{Error, Result};
 use futures::FutureExt as _;
-use http::{HeaderValue, Request, Response};
+use http::{HeaderValue, Request, Response, Version};
 use hyper::{body::Incoming, service::service_fn};
 use hyper_util::{
     rt::{TokioExecutor, TokioIo, TokioTimer},
@@ -23,6 +20,7 @@ use hyper_util::{
 use tokio::{
     net::{TcpListener, TcpSocket, TcpStream},
     runtime::Handle,
+    sync::Notify,
     time::{Instant, sleep, timeout},
 };
 use tokio_rustls::TlsAcceptor;
@@ -62,6 +60,7 @@ pub(crate) struct Listener {
 #[derive(Clone, Default)]
 pub(crate) struct Server {
     closing: CancellationToken,
+    dismissal: Arc<Notify>,
     connections: TaskTracker,
 }
 
@@ -124,7 +123,7 @@ impl Listener {
                             });
                             let handle = move |request| handle(request, client.clone());
                             own.connections
-                                .spawn(serve_connection((stream, socket), tls, own.closing.clone(), handle));
+                                .spawn(serve_connection((stream, socket), tls, own.clone(), handle));
                         }
                         Err(error) => {
                             tracing::warn!(%error, "cannot accept a connection");
@@ -138,6 +137,11 @@ impl Listener {
 }
 
 impl Server {
+    /// Tells the present HTTP/2 clients to begin further calls on a new connection. They would reopen their cut streams here.
+    pub fn dismiss_http2(&self) {
+        self.dismissal.notify_waiters();
+    }
+
     /// Stops accepting, and waits for the running requests until a time limit.
     pub async fn close(&self, within: Duration) {
         self.closing.cancel();
@@ -149,7 +153,7 @@ impl Server {
 async fn serve_connection<F>(
     (stream, socket): (TcpStream, Socket),
     tls: Option<TlsAcceptor>,
-    closing: CancellationToken,
+    server: Server,
     handle: impl Fn(Request<Incoming>) -> F + Send + 'static,
 ) where
     F: Future<Output = Response<Body>> + Send + 'static,
@@ -178,22 +182,28 @@ async fn serve_connection<F>(
         .max_send_buf_size(STREAM_BYTES_MAX as usize)
         .keep_alive_interval(NEXT_REQUEST_WITHIN)
         .max_header_list_size(HEADER_BYTES_MAX);
-    let is_used = Arc::new(AtomicBool::new(false));
-    let mark = Arc::clone(&is_used);
-    let service = service_fn(move |request| {
-        mark.store(true, Ordering::Relaxed);
+    let version = Arc::new(OnceLock::new());
+    let mark = Arc::clone(&version);
+    let service = service_fn(move |request: Request<Incoming>| {
+        mark.get_or_init(|| request.version());
         handle(request).map(Ok::<_, Infallible>)
     });
     let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(socket.carry(stream)), service));
     let stays_unused = async {
         sleep(FIRST_REQUEST_WITHIN).await;
-        !is_used.load(Ordering::Relaxed)
+        version.get().is_none()
     };
+    let is_dismissed = server
+        .dismissal
+        .notified()
+        .map(|()| version.get() == Some(&Version::HTTP_2));
     tokio::select! {
         biased;
         _ = &mut connection => return,
         true = stays_unused => return,
-        () = closing.cancelled() => connection.as_mut().graceful_shutdown(),
+        true = is_dismissed => {}
+        () = server.closing.cancelled() => {}
     }
+    connection.as_mut().graceful_shutdown();
     connection.await.ok();
 }

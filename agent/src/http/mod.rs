@@ -4,6 +4,7 @@ pub(crate) mod client;
 mod frames;
 pub(crate) mod headers;
 mod http2;
+pub(crate) mod incoming;
 pub(crate) mod listener;
 pub(crate) mod pipe;
 mod pool;

@@ -2,6 +2,7 @@
 
 use std::{
     io,
+    mem::MaybeUninit,
     os::fd::AsFd,
     pin::Pin,
     sync::{
@@ -20,6 +21,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// Descriptors for the mesh's connections, health checks, hooks and files.
 const RESERVED: u64 = 128;
+/// Up to this size, a copy and `send` cost less than `writev`.
+const JOINED_BYTES_MAX: usize = 2_048;
 const KEEP_ALIVE_EVERY: Duration = Duration::from_secs(30);
 
 static BUDGET: LazyLock<u64> = LazyLock::new(|| {
@@ -97,7 +100,13 @@ impl<T: AsyncWrite + Unpin> AsyncWrite for Stream<T> {
         cx: &mut Context<'_>,
         parts: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.io).poll_write_vectored(cx, parts)
+        if parts.iter().map(|part| part.len()).sum::<usize>() > JOINED_BYTES_MAX {
+            return Pin::new(&mut self.io).poll_write_vectored(cx, parts);
+        }
+        let mut space = [MaybeUninit::uninit(); JOINED_BYTES_MAX];
+        let mut joined = ReadBuf::uninit(&mut space);
+        parts.iter().for_each(|part| joined.put_slice(part));
+        self.poll_write(cx, joined.filled())
     }
 
     fn is_write_vectored(&self) -> bool {

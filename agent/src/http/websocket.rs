@@ -20,32 +20,35 @@ const CONTROL: u8 = 0x08;
 const CLOSE_FOR_CLIENT: [u8; 4] = [CLOSE, 2, 0x03, 0xf4];
 /// A close frame with a mask of zero and the code 1001, "going away". Some servers refuse 1012 from a client.
 const CLOSE_FOR_SERVER: [u8; 8] = [CLOSE, 0x82, 0, 0, 0, 0, 0x03, 0xe9];
+/// The close code 1011.
+const INTERNAL_ERROR: [u8; 2] = [0x03, 0xf3];
 /// The time that a client has to finish a frame, to read the last ones, and to close.
 const CLOSE_WITHIN: Duration = Duration::from_secs(1);
 
 /// Connects two upgraded connections until the server has closed its side.
 ///
 /// Once the client leaves, the server has `grace` for its last replies. Once `cut` resolves, it has the time that this returns.
-/// `on_message` is told whether the client has sent the message.
+/// `on_message` is told whether the client has sent the message. Returns true if the server has closed with an error.
 pub(crate) async fn tunnel(
     client: OnUpgrade,
     server: OnUpgrade,
     on_message: impl Fn(bool),
     cut: impl Future<Output = Duration>,
     grace: Duration,
-) {
+) -> bool {
     let mut cut = pin!(cut);
     let upgraded = tokio::select! {
         upgraded = try_join(client, server) => upgraded,
-        _ = &mut cut => return,
+        _ = &mut cut => return false,
     };
-    let Ok((client, server)) = upgraded else { return };
+    let Ok((client, server)) = upgraded else { return false };
     let [(mut from_client, mut to_client), (mut from_server, mut to_server)] =
         [client, server].map(TokioIo::new).map(split);
     // All that reads it is polled after the branch that sets it.
     let grace_of_cut = OnceLock::new();
     let is_cut = || grace_of_cut.get().is_some();
     let (mut up, mut down, mut has_closed) = (Frames::default(), Frames::default(), false);
+    let mut has_failed = false;
     let count = |first: u8, is_from_client| {
         if first & CONTROL == 0 {
             on_message(is_from_client);
@@ -53,8 +56,8 @@ pub(crate) async fn tunnel(
     };
     let upward = async {
         let pass = async {
-            let passes = |first| {
-                count(first, true);
+            let passes = |start: &[u8]| {
+                count(start[0], true);
                 !is_cut()
             };
             poll_fn(|cx| match up.poll_copy(cx, &mut from_client, &mut to_server, passes) {
@@ -75,8 +78,10 @@ pub(crate) async fn tunnel(
     let downward = async {
         let mut stall = None;
         poll_fn(|cx| {
-            let copied = down.poll_copy(cx, &mut from_server, &mut to_client, |first| {
+            let copied = down.poll_copy(cx, &mut from_server, &mut to_client, |start| {
+                let first = start[0];
                 count(first, false);
+                has_failed |= first == CLOSE && start.get(2..4) == Some(&INTERNAL_ERROR);
                 has_closed |= first == CLOSE && !is_cut();
                 first != CLOSE || !is_cut()
             });
@@ -107,4 +112,5 @@ pub(crate) async fn tunnel(
         // Unread data would reset the connection, and the client could miss the last frames.
         copy(&mut from_client, &mut sink()).await
     }));
+    has_failed
 }

@@ -38,6 +38,8 @@ pub(crate) struct Exchange {
     shape: Shape,
     upload: Upload,
     load: Carried,
+    /// True from a good start of the response until it fails.
+    has_succeeded: bool,
     /// True once the response has had data.
     has_message: bool,
     /// The time from which a gRPC call without a message counts as a watch; `None` once it does, and for all else.
@@ -56,6 +58,7 @@ impl Exchange {
             shape,
             upload: call.upload.clone(),
             has_message: false,
+            has_succeeded: false,
             quiet_until: shape.is_grpc.then(|| Instant::now() + shape.response_timeout),
             is_cancelled: false,
             progress,
@@ -73,7 +76,7 @@ impl Exchange {
     /// Records that no response comes. Unless the request `is_ended`, the service may still work on it.
     pub fn fail(&mut self, is_ended: bool) {
         if !self.upload.has_failed() {
-            self.load.answered(true);
+            self.note_outcome(true);
         }
         self.running.work.is_ended = is_ended;
     }
@@ -152,11 +155,11 @@ impl Exchange {
     pub fn tunnel(mut self, client: OnUpgrade, service: OnUpgrade) {
         self.note_progress();
         self.running.free_place();
-        self.load.answered(false);
+        self.note_outcome(false);
         self.classify(WorkKind::Stream);
         tokio::spawn(async move {
             let (drain, on_message) = (self.running.work.custody.limits.drain, self.message_recorder());
-            websocket::tunnel(
+            let has_failed = websocket::tunnel(
                 client,
                 service,
                 on_message,
@@ -164,6 +167,7 @@ impl Exchange {
                 drain,
             )
             .await;
+            self.note_outcome(has_failed);
             self.end();
         });
     }
@@ -178,7 +182,7 @@ impl Exchange {
         self.running.free_place();
         let mut response = reply::pass(response);
         if !self.shape.is_grpc || response.status().is_server_error() {
-            self.load.answered(response.status().is_server_error());
+            self.note_outcome(response.status().is_server_error());
         } else if response.body().is_end_stream() {
             self.note_status(response.headers());
         }
@@ -203,7 +207,7 @@ impl Exchange {
             Ok(Some(trailers)) => self.note_status(trailers),
             Ok(None) => {
                 self.has_message = true;
-                self.load.answered(false);
+                self.note_outcome(false);
             }
             Err(_) => {
                 self.is_cancelled = true;
@@ -212,9 +216,18 @@ impl Exchange {
         }
     }
 
+    fn note_outcome(&mut self, has_failed: bool) {
+        self.load.answered(has_failed);
+        if std::mem::replace(&mut self.has_succeeded, !has_failed) && has_failed {
+            // The good start is reported already, so this counts as a request of its own, without load.
+            self.running.begin_load(true).answered(true);
+        }
+    }
+
     fn note_status(&mut self, fields: &HeaderMap) {
         self.is_cancelled = headers::is_grpc_cancellation(fields);
-        self.load.answered(headers::is_grpc_failure(fields));
+        // A watch may end at its deadline by design.
+        self.note_outcome(headers::is_grpc_failure(fields) && !(self.is_cancelled && self.has_message));
     }
 
     /// Passes a body on to its end. If the client leaves, the rest is discarded.

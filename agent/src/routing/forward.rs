@@ -85,8 +85,10 @@ impl Relay {
         let mut response = reply::pass(response);
         let spared = match shape.kind_of(&response) {
             WorkKind::Request => None,
-            WorkKind::Ambiguous => Some(ambiguous_max(drain)),
-            WorkKind::Stream => Some(drain),
+            WorkKind::Ambiguous if !self.owner.iter().any(|own| own.custody.is_handing_over()) => {
+                Some(ambiguous_max(drain))
+            }
+            WorkKind::Ambiguous | WorkKind::Stream => Some(drain),
             WorkKind::Expendable => Some(Duration::ZERO),
         };
         let rest = &mut response.body_mut().rest;

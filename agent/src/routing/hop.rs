@@ -33,14 +33,14 @@ pub(super) enum Form {
 }
 
 #[derive(Clone)]
-enum Answer {
+enum ProbeResult {
     Reads(Form),
     /// The peer takes no connection now. It may still finish its requests.
     Closed(String),
     Silent,
 }
 
-type Probe = (Instant, Shared<BoxFuture<'static, Answer>>);
+type Probe = (Instant, Shared<BoxFuture<'static, ProbeResult>>);
 
 /// The peers of one namespace.
 pub(super) struct Peers {
@@ -81,7 +81,7 @@ impl Form {
     }
 }
 
-impl Answer {
+impl ProbeResult {
     /// Returns the time for which requests rely on it. An upgrade causes no refusal that would correct it.
     fn lifetime(&self) -> Duration {
         Duration::from_secs(match self {
@@ -154,7 +154,7 @@ impl Peers {
     pub fn check<B>(&self, endpoint: &str, response: &Response<B>) -> Result<(), Failure> {
         match response.headers().get(headers::REFUSED) {
             Some(_) if response.status() == StatusCode::MISDIRECTED_REQUEST => {
-                let answer = ready(Answer::Reads(Form::of_refusal(response.headers())))
+                let answer = ready(ProbeResult::Reads(Form::of_refusal(response.headers())))
                     .boxed()
                     .shared();
                 answer.clone().now_or_never();
@@ -167,16 +167,19 @@ impl Peers {
     }
 
     pub async fn form_of(&self, endpoint: &str, version: Version) -> Result<Form, Failure> {
-        match self.probe(endpoint, version, Answer::lifetime).await {
-            Answer::Reads(form) => Ok(form),
-            Answer::Closed(why) => Err(Failure::Refused(why)),
-            Answer::Silent => Err(Failure::Refused(format!("the peer at {endpoint} does not respond"))),
+        match self.probe(endpoint, version, ProbeResult::lifetime).await {
+            ProbeResult::Reads(form) => Ok(form),
+            ProbeResult::Closed(why) => Err(Failure::Refused(why)),
+            ProbeResult::Silent => Err(Failure::Refused(format!("the peer at {endpoint} does not respond"))),
         }
     }
 
     /// Resolves once a peer is frozen or cut off.
     pub async fn until_silent(&self, endpoint: &str, version: Version) {
-        while !matches!(self.probe(endpoint, version, |_| PROBE_EVERY).await, Answer::Silent) {
+        while !matches!(
+            self.probe(endpoint, version, |_| PROBE_EVERY).await,
+            ProbeResult::Silent
+        ) {
             sleep(PROBE_EVERY).await;
         }
     }
@@ -186,9 +189,9 @@ impl Peers {
         &self,
         endpoint: &str,
         version: Version,
-        lifetime: fn(&Answer) -> Duration,
-    ) -> Shared<BoxFuture<'static, Answer>> {
-        let is_recent = |(began, answer): &Probe, lifetime: fn(&Answer) -> Duration| {
+        lifetime: fn(&ProbeResult) -> Duration,
+    ) -> Shared<BoxFuture<'static, ProbeResult>> {
+        let is_recent = |(began, answer): &Probe, lifetime: fn(&ProbeResult) -> Duration| {
             answer.peek().is_none_or(|answer| began.elapsed() < lifetime(answer))
         };
         let mut probes = self.probes.lock();
@@ -210,22 +213,22 @@ impl Peers {
 }
 
 /// Sends a request that every release refuses, because no namespace has that name.
-async fn ask(client: Arc<Client>, endpoint: String, version: Version) -> Answer {
+async fn ask(client: Arc<Client>, endpoint: String, version: Version) -> ProbeResult {
     let (began, (mut head, body)) = (Instant::now(), Request::new(Attempt::default()).into_parts());
     (head.method, head.version) = (Method::OPTIONS, version);
     head.headers.insert(headers::HOP, ONE);
     head.headers.insert(headers::NAMESPACE, HeaderValue::from_static("?"));
     match timeout(PROBE_TIMEOUT, client.send(&endpoint, head, body)).await {
         // A sidecar has answered in the peer's place.
-        Ok(Ok(response)) if (502..=504).contains(&response.status().as_u16()) => Answer::Closed(format!(
+        Ok(Ok(response)) if (502..=504).contains(&response.status().as_u16()) => ProbeResult::Closed(format!(
             "the peer at {endpoint} cannot be reached: {}",
             response.status()
         )),
-        Ok(Ok(response)) => Answer::Reads(Form::of_refusal(response.headers())),
+        Ok(Ok(response)) => ProbeResult::Reads(Form::of_refusal(response.headers())),
         // Some gRPC servers reset all other requests.
-        Ok(Err(SendError::Reset(_))) => Answer::Reads(Form::First),
-        Ok(Err(error)) if began.elapsed() < CONNECT_TIMEOUT => Answer::Closed(error.why()),
-        Ok(Err(_)) | Err(_) => Answer::Silent,
+        Ok(Err(SendError::Reset(_))) => ProbeResult::Reads(Form::First),
+        Ok(Err(error)) if began.elapsed() < CONNECT_TIMEOUT => ProbeResult::Closed(error.why()),
+        Ok(Err(_)) | Err(_) => ProbeResult::Silent,
     }
 }
 

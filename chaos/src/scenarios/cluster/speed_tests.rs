@@ -1,4 +1,4 @@
-//! How long a healthy cluster takes. Simulated time does not depend on free processor time.
+//! The speed of a healthy cluster. Simulated time does not depend on free processor time.
 
 use std::{sync::Arc, time::Duration};
 

@@ -13,6 +13,7 @@ from meshkit._errors import MeshError, NoOwner
 from meshkit._keys import key_hash
 from meshkit._member.member import AsyncMember
 from meshkit._member.model import Claim, ReadClaim
+from meshkit._member.work import Work as Load
 from meshkit._router import AsyncRouter, Owner, Reader
 from meshkit.asgi._drain import RequestDrainer
 from meshkit.asgi._endpoints import PROBE_S, Endpoints
@@ -169,10 +170,11 @@ class Relay:
     async def _serve(
         self, work: Work, key: bytes, claim: Claim | ReadClaim | None, request: Request, send: Send
     ) -> None:
+        def begin(cost: int) -> Load | None:
+            return self.member.begin(claim, key, cost, read=self.options.reads.match(request)) if claim else None
+
         async def handle(receive: Receive, send: Send) -> None:
-            cost, is_read = 0 if request.is_backlog else 1, self.options.reads.match(request)
-            load = self.member.begin(claim, key, cost, read=is_read) if claim else None
-            await AppCall(request, load, self.limit, receive, send).run(self.app, work.kind is Kind.STREAM)
+            await AppCall(request, begin, self.limit, receive, send).run(self.app, work.kind is Kind.STREAM)
 
         if claim:
             request.headers += _claim_headers(work.claim or claim)

@@ -1,5 +1,7 @@
 """Calls the application, limits the requests that wait for it, and reports the load that it carries."""
 
+from collections.abc import Callable
+
 from meshkit._member.work import Work as Load
 from meshkit.asgi._request import NOT_OWNER, App, Message, OverloadError, Receive, Request, Send, is_event_stream
 
@@ -17,9 +19,12 @@ class RequestLimit:
 
 
 class AppCall:
-    def __init__(self, request: Request, load: Load | None, limit: RequestLimit, receive: Receive, send: Send) -> None:
-        """A request without a key is no `load`."""
-        self._request, self._load, self._limit = request, load, limit
+    def __init__(
+        self, request: Request, begin: Callable[[int], Load | None], limit: RequestLimit, receive: Receive, send: Send
+    ) -> None:
+        """`begin` counts a request with a cost. One without a key is no load."""
+        self._request, self._begin, self._limit = request, begin, limit
+        self._load = begin(0 if request.is_backlog else 1)
         self._receive_from_client, self._send_to_client = receive, send
         self._first_message: Message | None = None
         self._is_stream = self._has_client_left = False
@@ -38,6 +43,10 @@ class AppCall:
             # The server returns 500 for an application that has not responded.
             self._note_answer(has_failed=True)
         except Exception:
+            if self._load and self._is_stream:
+                # The stream's start may be reported already, so its failure counts as a request of its own.
+                self._load.end()
+                self._load = self._begin(0)
             self._note_answer(has_failed=True)
             raise
         finally:
