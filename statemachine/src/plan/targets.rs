@@ -313,7 +313,11 @@ impl<'a, 'l> Targets<'a, 'l> {
             let is_replacement = stopping.is_some_and(|owner| candidate.replaces(&self.candidates[owner]));
             let fits = holding.load + load <= limit.load || (is_replacement && load == 0);
             let has_too_many = holding.shards >= limit.shards;
-            let fullness = candidate.fullness(holding.load + load);
+            let fullness = match load == 0 && stopping.is_some() {
+                // An idle shard makes no peer fuller, so by load all of them would go to the same one.
+                true => candidate.fullness(holding.shards + 1),
+                false => candidate.fullness(holding.load + load),
+            };
             (
                 in_zone_of_copy,
                 !fits,

@@ -49,7 +49,12 @@ impl Fills {
             return None;
         }
         let request = input.request(Goal::Newcomers(ready.clone()), 0);
-        let mut body = planner::plan(input.mesh, input.smoothed, &request);
+        let is_settling = |peer| newcomers.refills.is_settling(input, input.pool_of(peer));
+        let loads = match ready.iter().any(is_settling) {
+            true => input.recent,
+            false => input.smoothed,
+        };
+        let mut body = planner::plan(input.mesh, loads, &request);
         // The average lags behind a change of load, and may show a newcomer as full too early.
         let short: BTreeSet<PeerId> = ready
             .iter()

@@ -68,7 +68,7 @@ pub(super) struct Newcomers {
     /// One per peer, in order of id.
     attendance: Vec<(PeerId, Attendance)>,
     arrivals: BTreeMap<PeerId, Arrival>,
-    refills: Refills,
+    pub refills: Refills,
     /// The services that are being deployed, each with the mesh time of its last planned stop.
     deploys: BTreeMap<ServiceId, u64>,
 }

@@ -12,22 +12,31 @@ const SETTLE_MS: u64 = 30_000;
 /// A key may have been hot for this long before it got readers.
 const HOT_BEFORE_MS: u64 = 60_000;
 
-/// The shards with readers. Each has the mesh time at which it got them, until its pool has been judged.
+/// The shards with readers. Each has the mesh time at which it got them, and true once its pool has been judged.
 #[derive(Debug, Default, Clone)]
-pub(super) struct Refills(BTreeMap<ShardId, Option<u64>>);
+pub(super) struct Refills(BTreeMap<ShardId, (u64, bool)>);
 
 impl Refills {
     /// Returns the pools whose peers need one more fill now.
     pub fn observe(&mut self, input: &Observation<'_>) -> BTreeSet<usize> {
         let (mut earlier, mut pools) = (std::mem::take(&mut self.0), BTreeSet::new());
         for shard in input.mesh.shards_with_readers() {
-            let mut since_ms = earlier.remove(&shard.id).unwrap_or(Some(input.now_ms()));
-            let settled = since_ms.take_if(|since_ms| input.elapsed_ms(*since_ms) >= SETTLE_MS);
-            pools.extend(settled.and_then(|_| input.smoothed.namespace_pool(&shard.id.namespace)));
-            self.0.insert(shard.id.clone(), since_ms);
+            let (since_ms, is_judged) = earlier.remove(&shard.id).unwrap_or((input.now_ms(), false));
+            let is_due = !is_judged && input.elapsed_ms(since_ms) >= SETTLE_MS;
+            pools.extend(input.smoothed.namespace_pool(&shard.id.namespace).filter(|_| is_due));
+            self.0.insert(shard.id.clone(), (since_ms, is_judged || is_due));
         }
         pools.retain(|pool| was_filled_lately(input, *pool));
         pools
+    }
+
+    /// Returns true if a pool's averages may still show a key without its readers.
+    pub fn is_settling(&self, input: &Observation<'_>, pool: Option<usize>) -> bool {
+        let mut settling = self
+            .0
+            .iter()
+            .filter(|(_, (since_ms, _))| input.elapsed_ms(*since_ms) < 2 * SETTLE_MS);
+        settling.any(|(shard, _)| input.smoothed.namespace_pool(&shard.namespace) == pool)
     }
 }
 

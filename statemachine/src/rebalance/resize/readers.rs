@@ -8,7 +8,7 @@ use super::{
 };
 use crate::{
     Command, PeerId, Position, SetReaders,
-    load::scale,
+    load::{PeerLoad, scale},
     plan::shards::{PlacementStatus, placement_status},
     record::{Guardrail, GuardrailRule, HashRange, Shard},
 };
@@ -126,10 +126,20 @@ fn add<'a>(
         return None;
     }
     let each = load / (count as u64 + 1);
-    peers.sort_by_cached_key(|peer| {
-        let load = peer.load + added.get(&peer.id).unwrap_or(&0) + each;
+    let fullness = |peer: &PeerLoad, more: u64| {
+        let load = peer.load + added.get(&peer.id).unwrap_or(&0) + more;
         scale(load, 1_000, peer.full_share.max(1).into())
-    });
+    };
+    peers.sort_by_cached_key(|peer| fullness(peer, each));
+    // Once the pool is balanced around the readers, one more would only raise its peak.
+    let servers = scan.peers.iter().filter(|peer| serves(&peer.id));
+    let (serving, total) = (
+        servers.clone().count() as u64,
+        servers.map(|peer| fullness(peer, 0)).fold(0, u64::saturating_add),
+    );
+    if present > 0 && total < fullness(peers[0], each).saturating_mul(serving) {
+        return None;
+    }
     let mut readers = shard.readers.clone();
     for peer in peers.into_iter().take(count - present) {
         *added.entry(&peer.id).or_default() += each;

@@ -69,8 +69,10 @@ fn assert_few_moves(fewest_percent: usize, deploy: fn(&mut Simulation, u64) -> R
         }
     }
     let limit = SHARDS as usize * fewest_percent * 115 / 10_000;
-    println!("{results:?}, at most {limit}");
-    assert!(results.iter().all(|(moves, is_even)| *moves <= limit && *is_even));
+    assert!(
+        results.iter().all(|(moves, is_even)| *moves <= limit && *is_even),
+        "{results:?}, at most {limit}"
+    );
 }
 
 #[test]
