@@ -184,7 +184,6 @@ def test_rolling_restart_under_load_fails_no_request_and_loses_no_update(
     remaining = len(leaving)
     for index, command in enumerate(commands):
         replacement, address = service.start(command).address(), entries[index]
-        wait_for(lambda: call(replacement, "GET /readyz").status == 200)  # noqa: B023 - used at once
         remaining -= old[index].workers
         old[index].process.terminate()
         wait_for(lambda: len(leaving & service.peers().keys()) == remaining)  # noqa: B023 - used at once

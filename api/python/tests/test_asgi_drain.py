@@ -237,10 +237,12 @@ async def test_max_requests_counts_neither_named_streams_nor_begun_responses(wir
 async def test_worker_is_ready_only_once_it_can_get_shards(wire: FakeWire) -> None:
     wire.response.ClearField("lease")
     async with working(wire) as worker:
-        assert (await first_message(worker.app, scope_of("/readyz")))["status"] == 503
+        probe = asyncio.create_task(first_message(worker.app, scope_of("/readyz")))
+        await sleep(2)
+        assert not probe.done()
         wire.response.lease.seconds = 10
         await sleep(2)
-        assert (await first_message(worker.app, scope_of("/readyz")))["status"] == 200
+        assert probe.result()["status"] == 200
 
 
 @virtual

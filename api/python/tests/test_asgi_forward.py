@@ -10,6 +10,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 from aiohttp import ClientSession, web
+from devmesh import wait_for
 from test_asgi_limits import scope_of, service, stall, started, wrap
 
 from meshkit import Token, aio
@@ -39,8 +40,7 @@ async def sender(service: str, owner: Handler, **options: Any) -> AsyncIterator[
     await web.SockSite(runner, listener).start()
     try:
         async with aio.Member(service, endpoint=f"127.0.0.1:{listener.getsockname()[1]}") as member:
-            async with await aio.Router.connect(service) as router:
-                await router.call("a", AsyncMock())
+            await asyncio.to_thread(wait_for, lambda: member.shards)
             async with started(app := wrap(service, **options)):
                 yield app
             assert member.shards

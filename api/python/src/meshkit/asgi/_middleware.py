@@ -41,10 +41,11 @@ class _Peer(NamedTuple):
     stop: WorkerStop
     placeable: asyncio.Task[None]
 
-    def readiness(self) -> tuple[int, str]:
-        if self.stop.requested.is_set():
-            return 503, "not ready: the peer is leaving"
-        return (200, "ready") if self.placeable.done() else (503, "not ready: the peer cannot get shards yet")
+    async def readiness(self) -> tuple[int, str]:
+        # Workers share a port, so a 503 from a later one would revoke an earlier one's 200.
+        if not self.stop.requested.is_set():
+            await asyncio.wait([self.placeable])
+        return (503, "not ready: the peer is leaving") if self.stop.requested.is_set() else (200, "ready")
 
 
 class Middleware:
@@ -156,7 +157,7 @@ class Middleware:
         if request.is_forwarded:
             peer.relay.hop_end.accept(request, is_at_peer_port)
         if is_http and request.path == self._ready_path:
-            return await respond(send, *peer.readiness())
+            return await respond(send, *await peer.readiness())
         if not request.path.startswith(b"/"):
             raise HttpError(400, "cannot route the request: its target is not a path")
         if request.values(b"content-length") and request.values(b"transfer-encoding"):
