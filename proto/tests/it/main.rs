@@ -192,6 +192,7 @@ fn wide_integers_fit_json_numbers() {
         ("load", "more is refused, and sums are capped"),
         ("read_load", "a part of a load"),
         ("loads", "capped when they are shown"),
+        ("loads_milli", "capped when they are shown"),
         ("share", "capped when it is shown"),
         ("telemetry", "more is refused"),
         ("keep_ms", "milliseconds: 285,000 years"),
