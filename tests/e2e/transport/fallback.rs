@@ -32,8 +32,6 @@ use crate::services::serving::Serving;
 /// The SDK's default: an attempt waits this long for a response that never comes.
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(4);
 const AT_ONCE: Duration = ATTEMPT_TIMEOUT.saturating_sub(Duration::from_millis(200));
-/// The SDK waits this long for HTTP/3 only if TCP has failed.
-const H3_ONLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 on_one_mesh! {
     stable_leader;
@@ -126,7 +124,7 @@ fn blocked_udp_costs_little_and_is_reported(mesh: &Mesh) {
         .min()
         .unwrap();
     // `blocked_udp_costs_only_the_http3_timeout` in the SDK has the exact cost, in simulated time.
-    assert!(cheapest < H3_ONLY_TIMEOUT / 2, "{cheapest:?}");
+    assert!(cheapest <= Duration::from_millis(300), "{cheapest:?}");
     assert!(downgrades(mesh, node, "timeout") >= before + 11);
     let status = mesh_at(mesh, &way.at, "auto", &["status", "-o", "wide"]).ok().unwrap();
     let why = "h2, because HTTP/3 is unavailable: no response over UDP";

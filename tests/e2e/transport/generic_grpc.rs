@@ -259,8 +259,12 @@ fn stalled_requests_release_their_slots(mesh: &Mesh) {
             assert_eq!(probe.get(page).status, 200, "{page}");
         }
         ["/openapi.json", "/readyz?role=active"].iter().all(|page| {
-            // A request that waited for a slot would get one, so a refusal shows that it did not wait.
+            let asked = Instant::now();
             let answer = probe.get(page);
+            assert!(
+                asked.elapsed() < REQUEST_TIMEOUT / 2,
+                "{page}: it is not answered at once"
+            );
             match answer.status {
                 200 => false,
                 429 => {
