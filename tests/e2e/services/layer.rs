@@ -1,5 +1,7 @@
 //! The Rust SDK's tower layer in axum servers.
 
+mod streams;
+
 use std::{
     collections::BTreeMap,
     io::{Read as _, Write as _},
@@ -102,10 +104,15 @@ impl LayeredService {
     }
 
     fn start(&self, drain: Duration) -> Server {
+        self.start_with(drain, |_| ())
+    }
+
+    fn start_with(&self, drain: Duration, configure: impl FnOnce(&mut Options)) -> Server {
         let listener = wait(TcpListener::bind("127.0.0.1:0")).unwrap();
         let (address, mut options) = (listener.local_addr().unwrap().to_string(), Options::key("path:2"));
         (options.drain, options.linger, options.hold) = (drain, Duration::ZERO, SOON);
         options.reads = vec!["POST:/read".to_owned()];
+        configure(&mut options);
         let join = Peer::join("web", &address).client(client(&self.mesh, "admin"));
         let layer = wait(ShardLayer::join(
             join.without_exit_proof().stop_within(5 * drain),
@@ -120,6 +127,7 @@ impl LayeredService {
             .route("/read/{key}", post(describe_read))
             .route("/write/{key}", post(describe_read))
             .with_state(self.store.clone())
+            .merge(streams::routes())
             .layer(layer.clone());
         wait(async { drop(tokio::spawn(axum::serve(listener, app).into_future())) });
         Server { address, layer }
