@@ -227,8 +227,8 @@ rules! {
         "make every owner report its load and a capacity above 0; check with `mesh presence list`";
     // Elastic shards keep their ranges or their readers. These rules appear only in explanations.
     HotKey: "hot_key", Percent,
-        "writes to the key with hash {hash} in {namespace} put {measured} of a share on {peer}, and readers cannot take them",
-        "spread the writes over several keys, or add a peer with more capacity";
+        "requests for the key with hash {hash} in {namespace} put {measured} of a share on {peer}, and they are not marked as reads",
+        "mark its reads, as with `mesh agent --reads`; spread writes over several keys, or add a peer with more capacity";
     ReadersMax: "readers_max", Count,
         "the key with hash {hash} in {namespace} needs {measured} readers, and can have {limit}",
         "raise the limit with `mesh namespaces policy --readers-max`, or add peers";

@@ -76,8 +76,12 @@ impl Control {
         let outside = peers.partition_point(|peer| self.needs_moves(input, peer));
         peers.truncate(PEERS_MAX);
         let draft = draft(input, None).unwrap_or_default();
-        let (hot_keys, resize_limits) = self.resize_guardrails(input, requested);
-        let guardrails = dedup_guardrails([hot_keys, self.obstacles(input, &peers, &draft), resize_limits].concat());
+        let guardrails = self.causes(input, requested, &peers, &draft);
+        // A summary that names a peer gives the cause of that peer.
+        let cause = match peers.first().filter(|_| outside > 0) {
+            Some(peer) => self.causes(input, Some(&peer.id), &[peer], &draft).into_iter().next(),
+            None => guardrails.first().cloned(),
+        };
         let subject = match (requested, peers.first()) {
             (Some(id), None) => format!("{id} is not registered"),
             (None, None) => "no peer may own shards".to_owned(),
@@ -95,8 +99,8 @@ impl Control {
             .flat_map(|pool| &pool.scorers);
         let (record, settings) = (input.mesh.rebalancer(), input.mesh.settings());
         Explanation {
-            summary: match guardrails.first() {
-                Some(first) => format!("{subject}; {}", first.detail()),
+            summary: match cause {
+                Some(cause) => format!("{subject}; {}", cause.detail()),
                 None if outside > 0 => format!("{subject}; the rebalancer is about to make a plan"),
                 None => subject,
             },
@@ -113,6 +117,28 @@ impl Control {
         }
     }
 
+    /// Returns the guardrails of the shown peers, hot keys first. An imbalance that a hot key causes needs no second cause.
+    fn causes(
+        &self,
+        input: &Observation<'_>,
+        requested: Option<&PeerId>,
+        shown: &[&PeerLoad],
+        draft: &PlanBody,
+    ) -> Vec<Guardrail> {
+        let (hot_keys, resize_limits) = self.resize_guardrails(input, requested);
+        let owners = BTreeSet::from_iter(hot_keys.iter().filter_map(|hot| hot.peer.as_ref()));
+        let (pools, helped) = (
+            BTreeSet::from_iter(owners.iter().map(|id| input.pool_of(id))),
+            draft.peers(),
+        );
+        let is_explained = |peer: &PeerLoad| {
+            let lacks_load = pools.contains(&peer.pool) && peer.load < peer.full_share;
+            (owners.contains(&peer.id) || lacks_load) && !helped.contains(&peer.id)
+        };
+        let obstacles = self.obstacles(input, shown, draft, is_explained);
+        dedup_guardrails([hot_keys, obstacles, resize_limits].concat())
+    }
+
     fn is_outside_now(&self, input: &Observation<'_>, peer: &PeerLoad) -> bool {
         Deviation::of(input.recent, peer).percent > self.damping.thresholds(input, peer).band
     }
@@ -127,7 +153,7 @@ impl Control {
             format!("no namespace places shards on {id}")
         } else if !peer.has_share() {
             format!("{id} has no share of the load")
-        } else if self.newcomers.contains(id) {
+        } else if self.newcomers.contains(id) && peer.accepts_shards() {
             format!(
                 "{id} is being filled and carries {}% of its full share",
                 newcomers::percent_filled(peer)
@@ -146,7 +172,13 @@ impl Control {
 
     /// Collects the guardrails for the shown peers. Those that would also stop a manual plan come before the
     /// controller's waits.
-    fn obstacles(&self, input: &Observation<'_>, shown: &[&PeerLoad], draft: &PlanBody) -> Vec<Guardrail> {
+    fn obstacles(
+        &self,
+        input: &Observation<'_>,
+        shown: &[&PeerLoad],
+        draft: &PlanBody,
+        is_explained: impl Fn(&PeerLoad) -> bool,
+    ) -> Vec<Guardrail> {
         let mut guardrails = Vec::new();
         let waits = shown.iter().filter_map(|peer| self.plans.waits(input, &peer.id));
         let executing = BTreeSet::from_iter(waits.flat_map(|waits| &waits.executing));
@@ -186,6 +218,9 @@ impl Control {
                 guardrails.extend(self.fill_guardrail(input, id));
                 guardrails.extend(self.fills.obstacles.iter().filter(is_own).cloned());
                 guardrails.extend(self.newcomers.ramp(input, id));
+                continue;
+            }
+            if is_explained(peer) {
                 continue;
             }
             let not_moved = draft.not_moved.iter().filter(is_own).cloned();

@@ -150,9 +150,9 @@ impl Control {
     }
 }
 
-/// Keeps the first guardrail of each rule, peer and namespace.
+/// Keeps the first guardrail of each rule, peer, namespace and key.
 pub(super) fn dedup_guardrails(mut guardrails: Vec<Guardrail>) -> Vec<Guardrail> {
     let mut hits = BTreeSet::new();
-    guardrails.retain(|guardrail| hits.insert((guardrail.rule, guardrail.peer.clone(), guardrail.namespace.clone())));
+    guardrails.retain(|hit| hits.insert((hit.rule, hit.peer.clone(), hit.namespace.clone(), hit.key_hash)));
     guardrails
 }

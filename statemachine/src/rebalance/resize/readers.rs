@@ -96,8 +96,11 @@ fn key_guardrail(rule: GuardrailRule, range: HashRange, shard: &Shard, measured:
 }
 
 fn hot_from_writes(scan: &Scan<'_>, range: HashRange, shard: &Shard) -> Option<Guardrail> {
-    let reads = reads(scan, shard, shard.owner.iter());
-    let writes = percent(scan, scan.recent.load(shard).saturating_sub(reads));
+    // The estimate may be older or newer than the report, so only the report's proportion counts.
+    let ranges = scan.input.reports.get(shard.owner.as_ref()?)?.ranges.as_ref()?;
+    let entry = ranges.entry(shard)?;
+    let part = entry.load.saturating_sub(entry.read_load);
+    let writes = percent(scan, scale(scan.recent.load(shard), part.into(), entry.load.into()));
     (writes > HOT_PERCENT).then(|| key_guardrail(GuardrailRule::HotKey, range, shard, writes, HOT_PERCENT))
 }
 

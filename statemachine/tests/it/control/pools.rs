@@ -62,6 +62,22 @@ fn paused_plan_of_one_service_does_not_keep_the_newcomers_of_another_empty() {
 }
 
 #[test]
+fn summary_never_gives_a_peer_the_cause_of_another_service() {
+    let mut sim = two_services();
+    sim.start(2, 1);
+    sim.until(MINUTE, |sim| sim.owned(2) > 0);
+    let id = sim.plan().id;
+    sim.operate(PausePlan { id });
+    sim.set("rebalance.newcomers", PROPOSE);
+    sim.start_in("carts", 3);
+    sim.run(30 * SECOND);
+    let all = sim.explain(None);
+    assert_eq!(all.guardrails[0].rule, GuardrailRule::Paused);
+    let is_of = |peer| all.summary.ends_with(&sim.explain(Some(peer)).summary);
+    assert!([1, 3].into_iter().any(is_of), "{}", all.summary);
+}
+
+#[test]
 fn each_service_gets_its_own_plan() {
     for (mode, state) in [(AUTO, PlanState::Executing), (PROPOSE, PlanState::Pending)] {
         let mut sim = two_services();

@@ -101,6 +101,27 @@ fn key_that_is_hot_from_writes_is_reported_and_its_neighbours_leave() {
 }
 
 #[test]
+fn two_hot_keys_are_explained_by_two_guardrails() {
+    let mut simulation = Simulation::settled(10, 8);
+    simulation.add_keys([(KEY, BACKGROUND / 2), (KEY << 3, BACKGROUND / 2)], 0);
+    simulation.run(10 * MINUTE);
+    let rules = Vec::from_iter(simulation.explain(None).guardrails.iter().map(|hit| hit.rule));
+    assert_eq!(rules, [GuardrailRule::HotKey; 2]);
+}
+
+#[test]
+fn key_with_only_reads_is_never_reported_as_written() {
+    let mut simulation = Simulation::settled(10, 8);
+    for load in [BACKGROUND, BACKGROUND / 4] {
+        simulation.add_keys([(KEY, load)], 100);
+        for _ in 0..60 {
+            simulation.tick();
+            assert_eq!(simulation.explained(GuardrailRule::HotKey), None);
+        }
+    }
+}
+
+#[test]
 fn hot_key_is_isolated_only_to_its_bucket_and_names_the_missing_readers() {
     let elastic = Elastic {
         cut_bits: 16,
