@@ -1,4 +1,4 @@
-//! The listener of `--admin`: probes, metrics, and the lookup for gateways.
+//! The listener of `--admin`: probes, metrics, hot keys, and the lookup for gateways.
 
 use std::sync::{
     Arc, OnceLock,
@@ -13,7 +13,7 @@ use crate::{
         headers,
         reply::{Body, text},
     },
-    metrics::Metrics,
+    report::Reporter,
     routing::Relay,
 };
 
@@ -27,16 +27,16 @@ pub(crate) fn readiness(is_ready: bool) -> Response<Body> {
 }
 
 pub(crate) struct Admin {
-    pub metrics: Arc<Metrics>,
+    pub reporter: Arc<Reporter>,
     pub is_ready: AtomicBool,
     /// Empty during the start, and under `--per-shard`.
     pub relay: OnceLock<Arc<Relay>>,
 }
 
 impl Admin {
-    pub fn new() -> Arc<Self> {
+    pub fn new(reporter: Arc<Reporter>) -> Arc<Self> {
         Arc::new(Self {
-            metrics: Arc::new(Metrics::new()),
+            reporter,
             is_ready: AtomicBool::new(false),
             relay: OnceLock::new(),
         })
@@ -51,16 +51,20 @@ impl Admin {
             "/livez" => text(StatusCode::OK, "alive"),
             "/readyz" => readiness(self.is_ready.load(Ordering::Relaxed)),
             "/metrics" => {
-                let mut response = text(StatusCode::OK, self.metrics.encode().trim_end());
+                let mut response = text(StatusCode::OK, self.reporter.encode_metrics().trim_end());
                 response
                     .headers_mut()
                     .insert(CONTENT_TYPE, HeaderValue::from_static(OPEN_METRICS));
                 response
             }
+            "/hot-keys" => match self.reporter.hot_keys() {
+                Some(table) => text(StatusCode::OK, &table),
+                None => text(StatusCode::FORBIDDEN, "keys are shown only with --hot-keys"),
+            },
             path if path == "/locate" || path.starts_with("/locate/") => self.locate(request),
             _ => text(
                 StatusCode::NOT_FOUND,
-                "the paths are /readyz, /livez, /metrics and /locate",
+                "the paths are /readyz, /livez, /metrics, /hot-keys and /locate",
             ),
         }
     }

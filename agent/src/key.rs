@@ -95,6 +95,17 @@ impl KeySource {
     }
 }
 
+/// Returns the parts of a path for a log, with `{key}` for each segment that may be a key.
+pub(crate) fn without_key<'a>(keys: &'a [KeySource], path: &'a str) -> impl Iterator<Item = &'a str> {
+    path.split_inclusive('/').enumerate().map(|(position, part)| {
+        match (keys.contains(&KeySource::Path(position)), part.ends_with('/')) {
+            (false, _) => part,
+            (true, false) => "{key}",
+            (true, true) => "{key}/",
+        }
+    })
+}
+
 fn decode(text: &[u8]) -> Vec<u8> {
     Cow::from(percent_decode(text)).into_owned()
 }

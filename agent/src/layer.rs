@@ -9,7 +9,6 @@
 use std::{
     future::poll_fn,
     path::PathBuf,
-    pin::pin,
     sync::{
         Arc,
         atomic::{AtomicBool, Ordering},
@@ -20,7 +19,7 @@ use std::{
 
 use api_client::{
     Error, Result,
-    peer::{Drain, DrainGuard, Join, Member, Shard, StopReason},
+    peer::{Blocker, Drain, DrainGuard, Join, Member, Shard, StopReason},
 };
 use futures::future::BoxFuture;
 use http::{Request, Response};
@@ -35,8 +34,8 @@ use crate::{
     admin::readiness,
     custody::{Custody, KEYS, Limits, Purpose},
     http::tls::TlsOptions,
-    metrics::Metrics,
     options::{REQUESTS_MAX, Rules},
+    report::{Cause, Reporter},
     routing::{
         Call, Failure, Namespace, Outcome, Relay, Serve,
         exchange::{Detachable, Exchange},
@@ -79,6 +78,10 @@ pub struct Options {
     pub max_requests: usize,
     /// If set, requests are forwarded over TLS, and this PEM file holds the authority to trust.
     pub tls_ca: Option<PathBuf>,
+    /// If set, each request adds a line of JSON to this file. `-` is standard output.
+    pub access_log: Option<PathBuf>,
+    /// True if keys are counted for [`ShardLayer::hot_keys`]. By default, none is kept.
+    pub counts_keys: bool,
 }
 
 impl Options {
@@ -98,6 +101,8 @@ impl Options {
             response_timeout: Duration::from_secs(60),
             max_requests: REQUESTS_MAX.get(),
             tls_ca: None,
+            access_log: None,
+            counts_keys: false,
         }
     }
 
@@ -134,7 +139,7 @@ pub struct ShardLayer(Arc<Shared>);
 struct Shared {
     relay: Relay,
     member: Member,
-    metrics: Arc<Metrics>,
+    reporter: Arc<Reporter>,
     options: Options,
     is_ready: AtomicBool,
     /// Set once the mesh can give this peer shards.
@@ -154,6 +159,8 @@ impl ShardLayer {
         let (rules, peers) = (options.rules()?, crate::http::client::Client::new(&tls)?);
         let (service, client) = join.target()?;
         let namespace = Namespace::connect(&client, service, options.namespace.as_deref().unwrap_or(service)).await?;
+        let access_log = options.access_log.as_deref();
+        let reporter = Reporter::new(Some(service), &namespace.name, access_log, options.counts_keys)?;
         let limits = Limits {
             drain: options.drain.min(LIMIT_MAX),
             settle: options.settle.min(LIMIT_MAX),
@@ -165,11 +172,12 @@ impl ShardLayer {
             join = join.only_namespace(&namespace.name);
         }
         let join = join.drain(Arc::new(Handlers(Arc::clone(&custody))));
-        let (member, metrics) = (join.await?, Arc::new(Metrics::new()));
+        let member = join.await?;
+        reporter.on_join(member.id(), member.serving(), Arc::clone(&custody));
         Ok(Self(Arc::new(Shared {
-            relay: Relay::of_peer(rules, namespace, member.clone(), custody, peers, Arc::clone(&metrics)),
+            relay: Relay::of_peer(rules, namespace, member.clone(), custody, peers, Arc::clone(&reporter)),
             member,
-            metrics,
+            reporter,
             options,
             is_ready: AtomicBool::new(true),
             placeable: OnceCell::new(),
@@ -183,7 +191,12 @@ impl ShardLayer {
 
     /// Returns the metrics of `mesh agent` for this layer, in the OpenMetrics format.
     pub fn metrics(&self) -> String {
-        self.0.metrics.encode()
+        self.0.reporter.encode_metrics()
+    }
+
+    /// Returns a table of the keys with the most requests; `None` without [`Options::counts_keys`].
+    pub fn hot_keys(&self) -> Option<String> {
+        self.0.reporter.hot_keys()
     }
 
     /// Fails the readiness check, hands the shards over, and lingers. Keep the server running until this returns.
@@ -196,6 +209,7 @@ impl ShardLayer {
         self.0.relay.begin_leaving();
         sleep(self.0.options.linger).await;
         self.0.relay.close_streams().await;
+        self.0.reporter.flush().await;
         stopped
     }
 
@@ -230,6 +244,10 @@ impl Drain for Handlers {
                 custody.cut_all(&scope).await;
             }
         })
+    }
+
+    fn blocker(&self, shard: &Shard) -> Option<Blocker> {
+        self.0.blocker(shard)
     }
 
     fn on_hand_over(&self, deadline: Instant) {
@@ -309,21 +327,18 @@ where
         (head.version, head.extensions) = (call.head.version, std::mem::take(&mut call.extensions));
         running.announce(&mut head.headers);
         running.attach(&mut head.extensions);
-        let (mut exchange, mut inner) = (Exchange::new(running, call, None), self.inner.clone());
-        let served = Detachable::new(call, async move {
-            let response = async move {
-                poll_fn(|cx| inner.poll_ready(cx)).await?;
-                inner.call(Request::from_parts(head, body)).await
-            };
-            let response = exchange
-                .wait_for(pin!(response))
-                .await?
-                .inspect_err(|_| exchange.fail(true));
-            Ok::<_, Failure>(response.map(|response| exchange.pass(response.map(Box::pin))))
+        let (exchange, mut inner) = (Exchange::new(running, call, None), self.inner.clone());
+        let response = async move {
+            poll_fn(|cx| inner.poll_ready(cx)).await?;
+            inner.call(Request::from_parts(head, body)).await
+        };
+        let mut served = Detachable::new(exchange, response, |mut exchange, response| {
+            let response = response.inspect_err(|_| exchange.fail(true));
+            response.map(|response| exchange.pass(response.map(Box::pin)))
         });
-        served.await?.map_err(|error| {
+        served.wait(call).await?.map_err(|error| {
             self.error = Some(error);
-            Failure::Broken("the service has failed".to_owned())
+            Failure::Broken(Cause::Broken.with("the handler has returned an error"))
         })
     }
 }

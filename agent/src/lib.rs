@@ -1,7 +1,8 @@
 //! `mesh agent` and `mesh proxy`: shards, routing and hand-over for a service without an SDK. See `docs/services/agent.md`.
 //!
 //! The rules of ownership are the Rust SDK's. This crate adds the service's processes (`process`), the way of a request
-//! (`routing`), the work on each key (`custody`), and the protocols (`http`). [`layer`] takes the same way inside a Rust server.
+//! (`routing`), the work on each key (`custody`), and the protocols (`http`).
+//! `report` has the metrics and the access log. [`layer`] takes the same way inside a Rust server.
 //! Nothing here fences the service's writes: only its store can.
 
 mod admin;
@@ -13,9 +14,9 @@ mod key;
 pub mod layer;
 mod lifecycle;
 mod log;
-mod metrics;
 mod options;
 mod process;
+mod report;
 mod routing;
 mod rule;
 mod signals;

@@ -11,8 +11,9 @@ use std::{
 
 use api_client::{
     Client, Error, Peer, Result, Router,
-    peer::{self, Drain, Member},
+    peer::{self, Drain, Join, Member},
 };
+use proto::v1::GetNamespaceRequest;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::{
     runtime::{Builder, Handle},
@@ -39,12 +40,13 @@ use crate::{
         service::Service,
         upstream::{Ending, Upstreams},
     },
+    report::Reporter,
     routing::{Namespace, Relay},
     signals::Signals,
 };
 
-/// Sets up the signals and the listener of `--admin`.
-fn set_up(options: &RoutingOptions) -> Result<(Signals, Arc<Admin>)> {
+/// Sets up the signals, the access log and the listener of `--admin`.
+fn set_up(options: &RoutingOptions, service: Option<&str>, namespace: &str) -> Result<(Signals, Arc<Admin>)> {
     // The usual limit of 1,024 descriptors is too low for a proxy.
     let maximum = getrlimit(Resource::Nofile).maximum;
     setrlimit(
@@ -56,7 +58,8 @@ fn set_up(options: &RoutingOptions) -> Result<(Signals, Arc<Admin>)> {
     )
     .ok();
     let signals = Signals::listen()?;
-    let admin = Admin::new();
+    let reporter = Reporter::new(service, namespace, options.access_log.as_deref(), options.hot_keys)?;
+    let admin = Admin::new(reporter);
     if let Some(address) = options.admin {
         let admin = Arc::clone(&admin);
         Listener::bind("--admin", address, None)?.serve(Socket::own, move |request, _| ready(admin.respond(&request)));
@@ -105,12 +108,20 @@ async fn linger(server: &Server, relay: &Relay, options: &RoutingOptions) {
 pub async fn run_proxy(client: Client, options: ProxyOptions) -> Result<u8> {
     let routing = &options.routing;
     let _log = log::start();
-    let (mut signals, admin) = set_up(routing)?;
+    let (mut signals, admin) = set_up(routing, None, &options.namespace)?;
     let listener = options.listen.map(|address| bind(address, routing)).transpose()?;
-    let Some(router) = signals
-        .or(Router::connect(&options.namespace).client(client).into_future())
-        .await
-    else {
+    let connect = async {
+        let router = Router::connect(&options.namespace).client(client.clone()).await?;
+        let id = options.namespace.clone();
+        // Only a label depends on it.
+        if let Ok(found) = client.get_namespace(GetNamespaceRequest { id }).await
+            && !found.message.service.is_empty()
+        {
+            admin.reporter.service.set(found.message.service).ok();
+        }
+        Ok::<_, Error>(router)
+    };
+    let Some(router) = signals.or(connect).await else {
         return Ok(0);
     };
     let (rules, agents) = (routing.rules()?, http::client::Client::new(&routing.tls)?);
@@ -119,7 +130,7 @@ pub async fn run_proxy(client: Client, options: ProxyOptions) -> Result<u8> {
         router?,
         &options.namespace,
         agents,
-        Arc::clone(&admin.metrics),
+        Arc::clone(&admin.reporter),
     ));
     admin.relay.set(Arc::clone(&relay)).ok();
     let server = listener
@@ -129,6 +140,7 @@ pub async fn run_proxy(client: Client, options: ProxyOptions) -> Result<u8> {
     signals.next().await;
     admin.set_ready(false);
     signals.or(linger(&server, &relay, routing)).await;
+    admin.reporter.flush().await;
     Ok(0)
 }
 
@@ -138,7 +150,7 @@ pub async fn run_proxy(client: Client, options: ProxyOptions) -> Result<u8> {
 /// A flag is wrong, the service does not become healthy, or the peer cannot join or fails.
 pub async fn run_agent(client: Client, options: AgentOptions) -> Result<u8> {
     let _log = log::start();
-    let (mut signals, admin) = set_up(&options.routing)?;
+    let (mut signals, admin) = set_up(&options.routing, Some(&options.service), options.namespace())?;
     let listener = options
         .listen
         .map(|address| bind(address, &options.routing))
@@ -161,10 +173,12 @@ pub async fn run_agent(client: Client, options: AgentOptions) -> Result<u8> {
         namespace,
         admin,
     };
-    match listener {
+    let result = match listener {
         Some(listener) if !agent.options.per_shard => agent.run_service(listener, &mut signals).await,
         listener => agent.run_per_shard(listener, &mut signals).await,
-    }
+    };
+    agent.admin.reporter.flush().await;
+    result
 }
 
 struct Agent {
@@ -205,10 +219,13 @@ impl Agent {
             Ok(Err(error)) => Err(error),
             Err(Ending::Exited(code)) => {
                 tracing::error!(code, "the service has exited: giving its shards up");
+                relay.note_ending(format!("has exited with code {code}"));
                 Ok(code)
             }
             Err(Ending::Sick(Sickness { why, responds })) => {
                 tracing::error!(why, "the service is unhealthy: handing its shards over, and killing it");
+                relay.note_ending("has failed its health checks".to_owned());
+                member.mark_failed();
                 if responds {
                     timeout(routing.drain, member.stop()).await.ok();
                 }
@@ -225,8 +242,13 @@ impl Agent {
     /// Starts the service, and joins for it.
     async fn start_service(&self, service: &Arc<Service>, listener: SocketAddr) -> Result<Member> {
         let duty = ServiceDuty::new(&self.options, Arc::clone(service))?;
-        service.start().await?;
         let own = own_address(&self.client, listener)?;
+        if let Err(error) = service.start().await {
+            if let Err(error) = self.describe_peer(own).report_failed_start().await {
+                tracing::info!(%error, "cannot report the failed start");
+            }
+            return Err(error);
+        }
         let port = self.options.upstream.as_ref().and_then(|upstream| upstream.port_u16());
         if let Some(port) = port.filter(|_| !own.ip().is_loopback()) {
             let exposed = SocketAddr::new(own.ip(), port).to_string();
@@ -296,7 +318,7 @@ impl Agent {
             member.clone(),
             Arc::clone(&self.custody),
             self.peers.clone(),
-            Arc::clone(&self.admin.metrics),
+            Arc::clone(&self.admin.reporter),
         ));
         self.admin.relay.set(Arc::clone(&relay)).ok();
         let server = serve(listener, &relay, Some(upstreams));
@@ -321,13 +343,11 @@ impl Agent {
         signals.or(member.stop()).await.unwrap_or(Ok(()))
     }
 
-    async fn join(&self, own: SocketAddr, duty: Arc<dyn peer::Listener>, drain: Arc<dyn Drain>) -> Result<Member> {
+    fn describe_peer(&self, own: SocketAddr) -> Join {
         let options = &self.options;
         let restart = 3 * options.routing.drain + options.settle + options.health.start_timeout;
         let mut join = Peer::join(&options.service, options.advertise.clone().unwrap_or(own.to_string()))
             .client(self.client.clone())
-            .listener(duty)
-            .drain(drain)
             .zone(options.zone.clone().unwrap_or_default())
             .restart_wait(options.restart_wait)
             .stop_within(options.routing.stop_timeout())
@@ -344,8 +364,15 @@ impl Agent {
         if let Some(folder) = &options.state_dir {
             join = join.run_dir(folder);
         }
-        let member = join.await?;
-        tracing::info!(peer = member.id(), service = options.service, "joined");
+        join
+    }
+
+    async fn join(&self, own: SocketAddr, duty: Arc<dyn peer::Listener>, drain: Arc<dyn Drain>) -> Result<Member> {
+        let member = self.describe_peer(own).listener(duty).drain(drain).await?;
+        self.admin
+            .reporter
+            .on_join(member.id(), member.serving(), Arc::clone(&self.custody));
+        tracing::info!(peer = member.id(), service = self.options.service, "joined");
         Ok(member)
     }
 }

@@ -1,12 +1,17 @@
 //! The log of an agent, a proxy or a keeper. A thread of its own writes it, so that a full pipe delays no heartbeat or kill.
 
-use std::io::{self, IsTerminal as _};
+use std::{
+    io::{self, IsTerminal as _},
+    time::{Duration, Instant},
+};
 
+use parking_lot::Mutex;
 use tracing_appender::non_blocking::{NonBlockingBuilder, WorkerGuard};
 use tracing_subscriber::EnvFilter;
 
 /// Further lines are dropped while this many wait.
 const LINES_MAX: usize = 4_096;
+const REPEAT_EVERY: Duration = Duration::from_secs(5);
 
 /// Starts the log. Dropping the result waits up to a second for the queued lines.
 pub(crate) fn start() -> WorkerGuard {
@@ -19,4 +24,21 @@ pub(crate) fn start() -> WorkerGuard {
         .try_init()
         .ok();
     thread
+}
+
+/// Limits the rate of one kind of line. It holds the time of the last one, and the number skipped since.
+#[derive(Default)]
+pub(crate) struct Throttle(Mutex<(Option<Instant>, u64)>);
+
+impl Throttle {
+    /// Returns the number of skipped lines, if the next one may be written.
+    pub fn admit(&self) -> Option<u64> {
+        let (written, skipped) = &mut *self.0.lock();
+        if written.is_some_and(|time| time.elapsed() < REPEAT_EVERY) {
+            *skipped += 1;
+            return None;
+        }
+        *written = Some(Instant::now());
+        Some(std::mem::take(skipped))
+    }
 }

@@ -124,6 +124,12 @@ pub(crate) struct RoutingOptions {
     /// The address for /readyz, /livez, /metrics and /locate
     #[arg(long, value_name = "ADDRESS")]
     pub admin: Option<SocketAddr>,
+    /// Write a line of JSON for each request to this file, or with - to standard output
+    #[arg(long, value_name = "FILE", value_parser = api_input::path::parse)]
+    pub access_log: Option<PathBuf>,
+    /// Show the keys with the most requests, as text, at /hot-keys of --admin
+    #[arg(long, requires = "admin")]
+    pub hot_keys: bool,
     /// The longest wait for a key's owner
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration, help_heading = "Routing")]
     pub hold: Duration,

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import socket
 import subprocess
 import sys
@@ -16,11 +17,13 @@ import pytest
 from devmesh import PATIENCE, PROGRAMS, DevMesh, wait_for
 from meshkit import Client, v1
 
+pytest.register_assert_rewrite("outage_site")
+
 HERE = Path(__file__).parent
 # Each test run has loopback addresses of its own.
 HOST = f"127.{os.getpid() >> 8 & 255 | 1}.{os.getpid() & 255}.1"
 # All services share 127.0.0.1, so runs that overlap begin at different ports.
-_ports = (20_000 + (os.getpid() * 997 + offset) % 12_000 for offset in range(12_000))
+_ports = iter([20_000 + (os.getpid() * 997 + offset) % 12_000 for offset in range(12_000)])
 
 
 def needs(name: str) -> pytest.MarkDecorator:
@@ -80,7 +83,9 @@ class Agent:
         return False
 
     def metric(self, series: str) -> float:
-        lines = request(self.admin, "/metrics").body.decode().splitlines()
+        """Returns the value of a series, which is named without the labels that all have."""
+        text = request(self.admin, "/metrics").body.decode()
+        lines = re.sub(r'service="[^"]*",namespace="[^"]*",?', "", text).replace("{}", "").splitlines()
         return next(float(line.split()[-1]) for line in lines if line.startswith(f"meshkit_agent_{series} "))
 
     def peak_memory_mib(self) -> float:

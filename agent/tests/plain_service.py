@@ -77,6 +77,13 @@ class Handler(BaseHTTPRequestHandler):
     def serve_health(self, _: str) -> None:
         self.reply(500 if (FOLDER / f"sick-{os.getpid()}").exists() else 200)
 
+    def serve_status(self, _: str) -> None:
+        self.reply(int(self.headers["Status"]))
+
+    def serve_torn(self, _: str) -> None:
+        self.begin_chunks("text/plain")
+        self.close_connection = True
+
     def serve_hooks(self, name: str) -> None:
         body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
         note("hooks", json.dumps({"hook": name, **body}))

@@ -3,6 +3,8 @@
 //! *Work* is a request or stream inside the service. A *gate* empties a range of keys, and then keeps new work out.
 //! Times are durations since any fixed instant.
 
+mod awaited;
+
 use std::{
     collections::BTreeMap,
     ops::{Range, RangeBounds, RangeInclusive},
@@ -107,6 +109,7 @@ struct Gate {
     purpose: Purpose,
     phase: Phase,
     since: Duration,
+    closed_at: Duration,
     /// A move reopens only once, so that no series of slow clients prevents it.
     may_reopen: bool,
 }
@@ -355,6 +358,7 @@ impl<C> Machine<C> {
                 purpose,
                 phase,
                 since: now,
+                closed_at: now,
                 may_reopen: purpose == Purpose::Move,
             },
         );
@@ -383,6 +387,7 @@ impl<C> Machine<C> {
             match next {
                 // The time limits of the closed gate still apply.
                 Phase::Reopened => (gate.may_reopen, self.has_opened) = (false, true),
+                Phase::Closing => (gate.since, gate.closed_at) = (now, now),
                 _ => gate.since = now,
             }
             if next == Phase::Settling {

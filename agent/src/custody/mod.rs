@@ -2,9 +2,11 @@
 //!
 //! [`machine`] makes the decisions. This module gives it the clock, the claims and the lease.
 
+mod blocker;
 mod machine;
 
 use std::{
+    collections::BTreeMap,
     future::pending,
     sync::{Arc, OnceLock},
     time::Duration,
@@ -22,8 +24,10 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
+pub(crate) use self::blocker::Label;
 pub(crate) use self::machine::{ALL, KEYS, Limits, Purpose, SLOW, Scope, Slot, Verdict, WorkKind, ambiguous_max};
 use self::machine::{GateId, Grant, Machine, Obstacle, WorkId};
+use crate::log::Throttle;
 
 /// The first and the longest pause between two checks of a condition.
 const CHECK_EVERY: Backoff = Backoff::from_millis(1, 20);
@@ -33,7 +37,7 @@ pub(crate) struct Custody {
     pub namespace: String,
     pub limits: Limits,
     started: Instant,
-    machine: Mutex<Machine<oneshot::Sender<()>>>,
+    machine: Mutex<Machine<Cutter>>,
     /// Changes whenever a gate opens or a shard stops.
     changes: watch::Sender<()>,
     /// Set once the peer has joined.
@@ -42,6 +46,14 @@ pub(crate) struct Custody {
     pub is_exclusive: bool,
     /// The end of the last lease that was seen. A peer that leaves forgets its lease early.
     leased_until: Mutex<Option<Instant>>,
+    /// The age and description of the work that each slow gate waits for.
+    blockers: Mutex<BTreeMap<GateId, (Duration, String)>>,
+    blocker_lines: Throttle,
+}
+
+struct Cutter {
+    signal: oneshot::Sender<()>,
+    label: Label,
 }
 
 /// The reason why a request is not admitted.
@@ -89,13 +101,15 @@ impl Custody {
             serving: OnceLock::new(),
             is_exclusive,
             leased_until: Mutex::default(),
+            blockers: Mutex::default(),
+            blocker_lines: Throttle::default(),
         })
     }
 
-    fn apply<T>(&self, event: impl FnOnce(&mut Machine<oneshot::Sender<()>>, Duration) -> T) -> T {
+    fn apply<T>(&self, event: impl FnOnce(&mut Machine<Cutter>, Duration) -> T) -> T {
         let mut machine = self.machine.lock();
         let result = event(&mut machine, self.started.elapsed());
-        machine.cuts.drain(..).for_each(|cutter| _ = cutter.send(()));
+        machine.cuts.drain(..).for_each(|cutter| _ = cutter.signal.send(()));
         if std::mem::take(&mut machine.has_opened) {
             self.changes.send_replace(());
         }
@@ -112,6 +126,7 @@ impl Custody {
         self: &Arc<Self>,
         slot: Slot,
         is_nested: bool,
+        label: Label,
         claim: impl FnOnce() -> Option<Claim>,
     ) -> Result<(Work, Option<Claim>), Refusal> {
         self.apply(|machine, now| {
@@ -125,8 +140,8 @@ impl Custody {
                 shard: claim.shard.shard,
                 range: claim.range,
             });
-            let (cutter, cut) = oneshot::channel();
-            let admitted = machine.admit(now, slot, current, is_nested, cutter);
+            let (signal, cut) = oneshot::channel();
+            let admitted = machine.admit(now, slot, current, is_nested, Cutter { signal, label });
             let (id, grant) = admitted.map_err(|obstacle| match obstacle {
                 // The gate of a stopping peer may never open, and any other peer can serve this request.
                 Obstacle::Gate if slot.is_none() && machine.hand_over.is_some() => Refusal::NotOwner,
@@ -197,6 +212,17 @@ impl Custody {
 
     pub fn count_requests(&self, scope: &Scope) -> usize {
         self.apply(|machine, _| machine.count_requests(scope))
+    }
+
+    /// Returns the numbers of running requests and of streams.
+    pub fn count_work(&self) -> (usize, usize) {
+        let machine = self.machine.lock();
+        let requests = machine.count_requests(&ALL);
+        (requests, machine.count_work() - requests)
+    }
+
+    pub fn is_starting(&self, slot: Slot) -> bool {
+        self.machine.lock().is_starting(slot)
     }
 
     /// Forgets the work of a process that has exited.
@@ -273,12 +299,20 @@ impl Drop for Work {
 
 impl Gate {
     pub async fn verdict(&self) -> Verdict {
-        until(|| self.custody.apply(|machine, now| machine.advance(now, self.id))).await
+        loop {
+            let verdict = until(|| self.custody.apply(|machine, now| machine.advance(now, self.id)));
+            let verdict = timeout(SLOW / 2, verdict).await;
+            self.custody.note_blocker(self.id);
+            if let Ok(verdict) = verdict {
+                return verdict;
+            }
+        }
     }
 }
 
 impl Drop for Gate {
     fn drop(&mut self) {
         self.custody.apply(|machine, _| machine.remove_gate(self.id));
+        self.custody.blockers.lock().remove(&self.id);
     }
 }

@@ -150,6 +150,14 @@ impl Upload {
         self.0.as_ref().is_some_and(|state| state.lock().has_failed)
     }
 
+    /// Returns true if the body has failed, or if a server has read all that came and needs more.
+    pub fn waits_for_client(&self) -> bool {
+        self.0.as_ref().is_some_and(|state| {
+            let state = state.lock();
+            state.has_failed || state.read_at.is_none()
+        })
+    }
+
     /// Returns true if the client may send more.
     pub fn is_open(&self) -> bool {
         self.0.as_ref().is_some_and(|state| state.lock().source.is_some())

@@ -142,8 +142,8 @@ pub(crate) fn error(status: StatusCode, why: &str, is_grpc: bool) -> Response<Bo
 }
 
 /// Returns the response to a gRPC call that the service has reset.
-pub(crate) fn reset(reason: Reason) -> Response<Body> {
-    grpc_error(code_of(reason), &format!("the service has reset the call: {reason}"))
+pub(crate) fn reset(reason: Reason, why: &str) -> Response<Body> {
+    grpc_error(code_of(reason), why)
 }
 
 /// Returns the status that gRPC's protocol gives to a reset.

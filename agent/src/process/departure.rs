@@ -4,7 +4,7 @@ use std::{future::pending, sync::Arc, time::Duration};
 
 use api_client::{
     Router,
-    peer::{Drain, DrainGuard, Shard, StopReason},
+    peer::{Blocker, Drain, DrainGuard, Shard, StopReason},
 };
 use futures::{FutureExt as _, future::BoxFuture};
 use tokio::time::{Instant, sleep};
@@ -70,6 +70,10 @@ impl Drain for Departure {
 
     fn before_stop(&self, shard: &Shard, _: StopReason) -> BoxFuture<'static, ()> {
         Arc::clone(&self.service.custody).before_stop(shard.clone()).boxed()
+    }
+
+    fn blocker(&self, shard: &Shard) -> Option<Blocker> {
+        self.service.custody.blocker(shard)
     }
 
     fn on_hand_over(&self, deadline: Instant) {

@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, num::NonZero, sync::Arc, thread::available_parallelism, time::Duration};
 
 use api_client::{
-    peer::{Claim, Drain, DrainGuard, Listener, Member, Owner, Shard, StopReason},
+    peer::{Blocker, Claim, Drain, DrainGuard, Listener, Member, Owner, Shard, StopReason},
     shards::Token,
 };
 use futures::{
@@ -125,6 +125,10 @@ impl Drain for PerShard {
             true => Arc::clone(&self.custody).before_stop(shard.clone()).boxed(),
             false => ready(()).boxed(),
         }
+    }
+
+    fn blocker(&self, shard: &Shard) -> Option<Blocker> {
+        self.custody.blocker(shard)
     }
 
     fn on_hand_over(&self, deadline: Instant) {

@@ -113,6 +113,10 @@ impl Service {
     fn change_state(&self, next: State) {
         self.state.send_modify(|state| {
             if *state != State::Stopped {
+                if let Some(serving) = self.custody.serving.get() {
+                    let is_down = matches!(next, State::Starting | State::Failed(_));
+                    serving.report_down(is_down.then_some("the agent is restarting its service"));
+                }
                 *state = next;
             }
         });

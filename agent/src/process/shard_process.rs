@@ -149,6 +149,7 @@ impl ShardProcess {
         let Some(routes) = &self.routes else {
             return Ok((self.launch(run).map_err(unstarted)?, None));
         };
+        self.member.serving().report_starting(&self.shard.key, true);
         let turn = routes.starts.acquire().await;
         // Each run tries another port, since closed connections can block the last one.
         let port = Port::reserve(&format!("{:?}", Instant::now())).map_err(unstarted)?;
@@ -160,6 +161,7 @@ impl ShardProcess {
         started.await?;
         routes.ready.lock().insert(self.shard.key.shard, Arc::clone(&upstream));
         run.gate = None;
+        self.member.serving().report_starting(&self.shard.key, false);
         Ok((child, Some(upstream)))
     }
 

@@ -10,9 +10,10 @@ use http::{
 };
 use http_body::Body as _;
 use hyper::upgrade::OnUpgrade;
+use tokio::time::{Instant, timeout_at};
 
 use crate::{
-    custody::{SLOW, WorkKind},
+    custody::{Label, SLOW, WorkKind},
     http::{
         client::SendError,
         headers,
@@ -20,6 +21,7 @@ use crate::{
         reply::Body,
     },
     options::Rules,
+    report::{Cause, Fault, Stage},
 };
 
 /// A request without the headers of its connection, and without any that a client may have forged.
@@ -29,6 +31,7 @@ pub(crate) struct Call {
     pub extensions: Extensions,
     pub upload: Upload,
     pub shape: Shape,
+    pub label: Label,
     /// True if a reader may serve it, and if it is safe to repeat.
     pub is_read: bool,
     /// True if it was held for long. Such requests arrive together, and would make their shard look hot.
@@ -54,6 +57,29 @@ impl Shape {
             Version::HTTP_2
         } else {
             Version::HTTP_11
+        }
+    }
+
+    /// Returns the stage of a request that was sent to `server`. A client that leaves a stream has not given up.
+    pub fn stage_at(self, server: Stage) -> Stage {
+        if self.is_stream { Stage::Stream } else { server }
+    }
+
+    /// Limits the time from a request's last data to the start of its response. A gRPC call has its own deadline, or is a watch.
+    pub async fn within_timeout<T>(
+        self,
+        upload: &Upload,
+        mut outcome: impl Future<Output = Result<T, Failure>> + Unpin,
+    ) -> Result<T, Failure> {
+        if self.is_grpc {
+            return outcome.await;
+        }
+        let mut since = Instant::now();
+        loop {
+            if let Ok(outcome) = timeout_at(since + self.response_timeout, &mut outcome).await {
+                return outcome;
+            }
+            since = upload.sent_at().filter(|sent| *sent > since).ok_or(Failure::TimedOut)?;
         }
     }
 
@@ -84,25 +110,26 @@ impl Shape {
 pub(crate) enum Failure {
     Invalid(String),
     /// It was forwarded to an agent that does not own its key.
-    NotOwner,
+    NotOwner(Fault),
     /// It is another peer's question whether this one lives.
     Probe,
     /// The service works on too many requests already.
     Overloaded,
     /// It has not reached a service.
-    Refused(String),
+    Refused(Fault),
     /// It may have had an effect.
-    Broken(String),
+    Broken(Fault),
     /// The service has reset the gRPC call.
     Reset(Reason),
     TimedOut,
 }
 
-impl From<SendError> for Failure {
-    fn from(error: SendError) -> Self {
+impl Failure {
+    /// Converts an error. `unsent` is the cause if the server took no connection.
+    pub fn of(error: SendError, unsent: Cause) -> Self {
         match error {
-            SendError::NotSent(why) => Self::Refused(why),
-            SendError::Broken(why) => Self::Broken(why),
+            SendError::NotSent(why) => Self::Refused(unsent.with(why)),
+            SendError::Broken(why) => Self::Broken(Cause::Broken.with(why)),
             SendError::Reset(reason) => Self::Reset(reason),
         }
     }
@@ -135,6 +162,7 @@ impl Call {
                 is_get: head.method == Method::GET,
                 response_timeout: rules.response_timeout,
             },
+            label: Label::of(&head, &rules.keys),
             extensions: std::mem::take(&mut head.extensions),
             is_backlog,
             is_nested,
@@ -146,8 +174,9 @@ impl Call {
     /// Returns the head and the body for one attempt.
     pub fn attempt(&self) -> Result<(Parts, Attempt), Failure> {
         let body = self.upload.attempt();
-        let body =
-            body.ok_or_else(|| Failure::Refused("the body broke off, or is too large to be sent again".to_owned()))?;
+        let body = body.ok_or_else(|| {
+            Failure::Refused(Cause::Broken.with("the body broke off, or is too large to be sent again"))
+        })?;
         let mut head = self.head.clone();
         head.version = self.shape.version();
         Ok((head, body))

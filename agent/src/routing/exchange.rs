@@ -1,11 +1,6 @@
 //! Follows a request until the service has ended it. The end of the client's connection proves nothing.
 
-use std::{
-    pin::{Pin, pin},
-    sync::Arc,
-    task::{Context, Poll},
-    time::Duration,
-};
+use std::{pin::pin, sync::Arc, thread};
 
 use futures::future::{BoxFuture, FutureExt as _};
 use http::{HeaderMap, Response};
@@ -28,9 +23,8 @@ use crate::{
         reply::{self, Body, Piece},
         websocket,
     },
+    report::{Cause, Fault},
 };
-
-const CUT: &str = "the key's shard has stopped here";
 
 /// A request that the service works on.
 pub(crate) struct Exchange {
@@ -75,14 +69,18 @@ impl Exchange {
 
     /// Records that no response comes. Unless the request `is_ended`, the service may still work on it.
     pub fn fail(&mut self, is_ended: bool) {
-        if !self.upload.has_failed() {
-            self.note_outcome(true);
-        }
+        self.note_outcome(true);
         self.running.work.is_ended = is_ended;
     }
 
+    /// Records that the service has not seen the request. Another attempt may still succeed.
+    pub fn withdraw(&mut self) {
+        self.load.excuse();
+        self.running.work.is_ended = true;
+    }
+
     /// Waits for the service, unless the request is cut first.
-    pub async fn wait_for<T>(&mut self, mut next: impl Future<Output = T> + Unpin) -> Result<T, Failure> {
+    async fn wait_for<T>(&mut self, mut next: impl Future<Output = T> + Unpin) -> Result<T, Fault> {
         loop {
             // The request may yet prove to be a stream, or a slow upload.
             let is_uploading = !self.has_message && self.upload.is_open();
@@ -94,7 +92,12 @@ impl Exchange {
                         tracing::warn!("cutting a call that seems endless: if it is, name it with --streams; if not, raise --drain");
                     }
                     self.upload.detach();
-                    return Err(Failure::Broken(CUT.to_owned()));
+                    let fault = self.running.explain_cut();
+                    match fault.cause.is_failure() {
+                        true => self.load.answered(true),
+                        false => self.load.excuse(),
+                    }
+                    return Err(fault);
                 }
                 next = &mut next => return Ok(next),
                 Some(()) = async { Box::pin(sleep_until(review_at?)).map(Some).await } => {
@@ -217,6 +220,9 @@ impl Exchange {
     }
 
     fn note_outcome(&mut self, has_failed: bool) {
+        if has_failed && self.upload.has_failed() {
+            return self.load.excuse();
+        }
         self.load.answered(has_failed);
         if std::mem::replace(&mut self.has_succeeded, !has_failed) && has_failed {
             // The good start is reported already, so this counts as a request of its own, without load.
@@ -249,8 +255,11 @@ impl Exchange {
             let frame = match frame {
                 Ok(Some(Ok(frame))) => frame,
                 Ok(None) => break,
+                Ok(Some(Err(_))) if self.upload.has_failed() => {
+                    return client.finish(Err(Cause::Client.with("the upload broke off").into()));
+                }
                 Ok(Some(Err(error))) => return client.finish(Err(error)),
-                Err(_) => return client.finish(Err(CUT.into())),
+                Err(fault) => return client.finish(Err(fault.into())),
             };
             if frame.is_data() && self.has_messages() {
                 count();
@@ -258,8 +267,8 @@ impl Exchange {
             if frame.is_data() && self.shape.is_grpc {
                 self.classify_grpc();
             }
-            if self.wait_for_room(&mut client).await.is_err() {
-                return client.finish(Err(CUT.into()));
+            if let Err(fault) = self.wait_for_room(&mut client).await {
+                return client.finish(Err(fault.into()));
             }
             client.send(frame);
             // A body in this process may always be ready.
@@ -270,12 +279,12 @@ impl Exchange {
     }
 
     /// Waits until the client takes more. One that reads nothing for the drain limit is dropped, if it delays a move.
-    async fn wait_for_room(&mut self, client: &mut Pipe) -> Result<(), Failure> {
+    async fn wait_for_room(&mut self, client: &mut Pipe) -> Result<(), Fault> {
         let mut limit = self.running.work.custody.limits.drain;
         while self.wait_for(pin!(timeout(limit, client.room()))).await?.is_err() {
             limit = SLOW / 4;
             if self.running.work.is_awaited() {
-                client.finish(Err("the client has stalled".into()));
+                client.finish(Err(Cause::Client.with("the client has stalled").into()));
             }
         }
         Ok(())
@@ -283,40 +292,50 @@ impl Exchange {
 }
 
 /// The wait for a response's start. If the client leaves, it goes on in a task: the service is still working.
-pub(crate) struct Detachable<T: Send + 'static> {
-    wait: Option<BoxFuture<'static, T>>,
-    patience: Duration,
-}
+///
+/// `F` takes the response. The handler comes first, so that it is dropped before its work counts as ended.
+pub(crate) struct Detachable<T, R, F>(Option<(BoxFuture<'static, T>, Exchange, F)>)
+where
+    T: Send + 'static,
+    F: FnOnce(Exchange, T) -> R + Send + 'static;
 
-impl<T: Send> Detachable<T> {
-    pub fn new(call: &Call, wait: impl Future<Output = T> + Send + 'static) -> Self {
-        Self {
-            wait: Some(Box::pin(wait)),
-            patience: call.shape.patience(WorkKind::Request),
-        }
+impl<T: Send, R, F: FnOnce(Exchange, T) -> R + Send> Detachable<T, R, F> {
+    pub fn new(exchange: Exchange, response: impl Future<Output = T> + Send + 'static, finish: F) -> Self {
+        Self(Some((Box::pin(response), exchange, finish)))
+    }
+
+    pub async fn wait(&mut self, call: &Call) -> Result<R, Failure> {
+        let (response, exchange, _) = self.0.as_mut().ok_or(Failure::TimedOut)?;
+        let waited = call
+            .shape
+            .within_timeout(&call.upload, pin!(exchange.wait_for(response).map(Ok)))
+            .await;
+        let response = waited.inspect_err(|_| exchange.load.answered(true))?;
+        let (handler, exchange, finish) = self.0.take().ok_or(Failure::TimedOut)?;
+        drop(handler);
+        Ok(finish(exchange, response.map_err(Failure::Broken)?))
     }
 }
 
-impl<T: Send> Future for Detachable<T> {
-    type Output = T;
-
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<T> {
-        // Taken out, so that a handler that panics is not polled again.
-        let Some(mut wait) = self.wait.take() else {
-            return Poll::Pending;
-        };
-        let outcome = wait.as_mut().poll(cx);
-        self.wait = outcome.is_pending().then_some(wait);
-        outcome
-    }
-}
-
-impl<T: Send> Drop for Detachable<T> {
+impl<T: Send, R, F: FnOnce(Exchange, T) -> R + Send> Drop for Detachable<T, R, F> {
     fn drop(&mut self) {
-        if let Some(wait) = self.wait.take()
-            && let Ok(runtime) = Handle::try_current()
+        let Some((_, exchange, _)) = &mut self.0 else { return };
+        // A handler that has panicked must not be polled again.
+        if thread::panicking() {
+            return exchange.fail(false);
+        }
+        match exchange.upload.waits_for_client() {
+            true => exchange.load.excuse(),
+            false => exchange.load.abandoned(),
+        }
+        if let Ok(runtime) = Handle::try_current()
+            && let Some((response, mut exchange, finish)) = self.0.take()
         {
-            runtime.spawn(timeout(self.patience, wait));
+            runtime.spawn(timeout(exchange.shape.patience(WorkKind::Request), async move {
+                if let Ok(response) = exchange.wait_for(response).await {
+                    finish(exchange, response);
+                }
+            }));
         }
     }
 }

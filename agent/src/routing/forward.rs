@@ -11,7 +11,7 @@ use std::{
 use api_client::{Route, Router};
 use bytes::Bytes;
 use futures::future::{BoxFuture, FutureExt as _};
-use http::StatusCode;
+use http::{StatusCode, Version};
 use http_body::{Body, SizeHint};
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
@@ -23,6 +23,7 @@ use crate::{
         reply::{self, Piece},
         websocket,
     },
+    report::{Cause, Record, Stage},
 };
 
 /// The time for which a read waits for a peer that is no longer a reader of its key.
@@ -42,12 +43,45 @@ fn endpoint_of(route: &Route) -> &str {
     route.endpoints().first().map_or("", String::as_str)
 }
 
+/// A request that waits for a peer. If it is dropped, that peer may be slow or unreachable.
+struct Delivery<'a>(&'a Relay, &'a Route, Version);
+
+impl Drop for Delivery<'_> {
+    fn drop(&mut self) {
+        let Self(relay, to, version) = *self;
+        if let Some(serving) = relay.reporter.serving() {
+            relay.peers.investigate(to.peer(), endpoint_of(to), version, serving);
+        }
+    }
+}
+
 impl Relay {
-    pub(super) async fn forward(&self, call: &mut Call, key: &[u8], route: &Route) -> Outcome {
+    /// Sends a request to a peer, and tells the mesh whether that can be reached.
+    pub(super) async fn forward(&self, call: &mut Call, record: &mut Record, key: &[u8], to: &Route) -> Outcome {
+        (record.stage, record.shard, record.route) = (Stage::Connect, Some(to.shard()), Some(to.clone()));
+        let delivery = Delivery(self, to, call.shape.version());
+        let outcome = self.deliver(call, record, key, to).await;
+        if !matches!(outcome, Err(Failure::Broken(_))) {
+            std::mem::forget(delivery);
+        }
+        if let Some(serving) = self.reporter.serving() {
+            match &outcome {
+                Err(Failure::Refused(why) | Failure::NotOwner(why)) if why.cause == Cause::Unreachable => {
+                    serving.report_unreachable(to.peer(), &why.detail);
+                }
+                Ok(_) | Err(Failure::NotOwner(_) | Failure::Overloaded) => serving.report_reached(to.peer()),
+                Err(_) => {}
+            }
+        }
+        outcome
+    }
+
+    async fn deliver(&self, call: &mut Call, record: &mut Record, key: &[u8], route: &Route) -> Outcome {
         let (endpoint, version, shape) = (endpoint_of(route), call.shape.version(), call.shape);
         let form = self.peers.form_of(endpoint, version).await?;
         let (mut head, body) = call.attempt()?;
         self.peers.address(&mut head, call, route, form);
+        record.stage = shape.stage_at(Stage::Peer);
         // A former owner that lives may have passed the request on.
         let abandoned = async {
             until_replaced(&self.router, key, route).await;
@@ -58,11 +92,14 @@ impl Relay {
         };
         let mut response = tokio::select! {
             biased;
-            response = self.peers.client.send(endpoint, head, body) => response?,
-            () = self.closing.cancelled(), if shape.is_stream => return Err(Failure::Broken(STOPPING.to_owned())),
-            () = abandoned => return Err(Failure::Broken(format!("peer {} lost the key before it responded", route.peer()))),
+            response = self.peers.client.send(endpoint, head, body) => response.map_err(|error| Failure::of(error, Cause::Unreachable))?,
+            () = self.closing.cancelled(), if shape.is_stream => return Err(Failure::Broken(Cause::Cut.with(STOPPING))),
+            () = abandoned => {
+                let detail = format!("peer {} lost the key before it responded", route.peer());
+                return Err(Failure::Broken(Cause::Unreachable.with(detail)));
+            }
         };
-        self.peers.check(endpoint, &response)?;
+        self.peers.check(route.peer(), endpoint, &response)?;
         let drain = self.rules.drain;
         if let Some(client) = call
             .upgrade()
@@ -156,7 +193,7 @@ impl Body for Forwarded {
 
     fn poll_frame(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Piece>> {
         match self.cut.as_mut().map(|cut| cut.poll_unpin(cx)) {
-            Some(Poll::Ready(Cut::Stopping)) => return Poll::Ready(Some(Err(STOPPING.into()))),
+            Some(Poll::Ready(Cut::Stopping)) => return Poll::Ready(Some(Err(Cause::Cut.with(STOPPING).into()))),
             Some(Poll::Ready(Cut::Lost)) => self.cut = None,
             Some(Poll::Pending) | None => {}
         }

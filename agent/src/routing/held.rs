@@ -10,6 +10,7 @@ use tokio::{
 };
 
 use super::{Failure, Relay};
+use crate::report::Fault;
 
 /// Maximum number of requests that wait for an owner.
 const HELD_MAX: i64 = 10_000;
@@ -31,11 +32,11 @@ pub(super) struct HeldRequest<'a> {
 
 impl<'a> HeldRequest<'a> {
     /// Counts a request as held, unless it is already.
-    pub fn ensure<'b>(place: &'b mut Option<Self>, relay: &'a Relay) -> Result<&'b mut Self, Failure> {
+    pub fn ensure<'b>(place: &'b mut Option<Self>, relay: &'a Relay, why: &Fault) -> Result<&'b mut Self, Failure> {
         if let Some(held) = place {
             return Ok(held);
         }
-        let others = relay.metrics.waiting.inc();
+        let others = relay.reporter.metrics.waiting.inc();
         let held = Self {
             relay,
             since: Instant::now(),
@@ -43,11 +44,10 @@ impl<'a> HeldRequest<'a> {
             backoff: BACKOFF.first,
         };
         if others >= HELD_MAX {
-            return Err(Failure::Refused(format!(
-                "{HELD_MAX} requests wait for an owner already"
-            )));
+            let detail = format!("{why}; {HELD_MAX} requests wait for an owner already");
+            return Err(Failure::Refused(why.cause.with(detail)));
         }
-        relay.metrics.held.inc();
+        relay.reporter.metrics.held.inc();
         Ok(place.insert(held))
     }
 
@@ -96,7 +96,7 @@ impl<'a> HeldRequest<'a> {
 
 impl Drop for HeldRequest<'_> {
     fn drop(&mut self) {
-        self.relay.metrics.waiting.dec();
+        self.relay.reporter.metrics.waiting.dec();
     }
 }
 

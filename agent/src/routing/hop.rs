@@ -1,19 +1,29 @@
 //! The headers of a request between two peers, and the probe that tells which of them a peer reads.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+    time::Duration,
+};
 
-use api_client::Route;
+use api_client::{Route, peer::Serving};
 use futures::future::{BoxFuture, FutureExt as _, Shared, ready};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header::HOST, request::Parts};
 use parking_lot::Mutex;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::{
+    runtime::Handle,
+    time::{Instant, sleep, timeout},
+};
 
 use super::call::{Call, Failure};
-use crate::http::{
-    client::{CONNECT_TIMEOUT, Client, SendError},
-    headers,
-    replay::{Attempt, Upload},
-    reply::{self, Body},
+use crate::{
+    http::{
+        client::{CONNECT_TIMEOUT, Client, SendError},
+        headers,
+        replay::{Attempt, Upload},
+        reply::{self, Body},
+    },
+    report::Cause,
 };
 
 const ONE: HeaderValue = HeaderValue::from_static("1");
@@ -22,6 +32,7 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) const PROBE_EVERY: Duration = Duration::from_secs(1);
 /// The longest wait for the end of a body whose sender might be able to repeat it.
 const READ_AHEAD_MAX: Duration = Duration::from_millis(100);
+const DETAIL_CHARS_MAX: usize = 400;
 
 /// The form of a forwarded request.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -49,6 +60,8 @@ pub(super) struct Peers {
     namespace: [HeaderValue; 2],
     /// The latest probe of each endpoint.
     probes: Mutex<BTreeMap<String, Probe>>,
+    /// The endpoints that [`Peers::investigate`] has probed in the last second.
+    suspects: Mutex<BTreeSet<String>>,
 }
 
 /// A request that another peer has sent.
@@ -82,6 +95,14 @@ impl Form {
 }
 
 impl ProbeResult {
+    fn into_form(self, endpoint: &str) -> Result<Form, String> {
+        match self {
+            Self::Reads(form) => Ok(form),
+            Self::Closed(why) => Err(why),
+            Self::Silent => Err(format!("the peer at {endpoint} does not respond")),
+        }
+    }
+
     /// Returns the time for which requests rely on it. An upgrade causes no refusal that would correct it.
     fn lifetime(&self) -> Duration {
         Duration::from_secs(match self {
@@ -98,6 +119,7 @@ impl Peers {
             client,
             namespace: [namespace, &format!("{namespace};2")].map(|name| name.parse().unwrap_or(ONE)),
             probes: Mutex::default(),
+            suspects: Mutex::default(),
         })
     }
 
@@ -135,7 +157,11 @@ impl Peers {
         match &namespace {
             Some(name) if name == "?" => return Err(Failure::Probe),
             name if is_for_this_peer && name.iter().all(|name| self.namespace.contains(name)) => {}
-            _ => return Err(Failure::NotOwner),
+            _ => {
+                let own = own_id.map_or("a proxy".to_owned(), |id| format!("peer {id}"));
+                let detail = format!("the owner's address leads to {own}: check the owner's --advertise");
+                return Err(Failure::NotOwner(Cause::Unreachable.with(detail)));
+            }
         }
         if let Some(host) = namespace.and(peer).and(fields.remove(headers::CLIENT_HOST)) {
             if head.uri.authority().is_some() {
@@ -151,7 +177,7 @@ impl Peers {
     }
 
     /// Fails if a peer's response says that its service has not seen the request.
-    pub fn check<B>(&self, endpoint: &str, response: &Response<B>) -> Result<(), Failure> {
+    pub fn check<B>(&self, peer: &str, endpoint: &str, response: &Response<B>) -> Result<(), Failure> {
         match response.headers().get(headers::REFUSED) {
             Some(_) if response.status() == StatusCode::MISDIRECTED_REQUEST => {
                 let answer = ready(ProbeResult::Reads(Form::of_refusal(response.headers())))
@@ -159,7 +185,12 @@ impl Peers {
                     .shared();
                 answer.clone().now_or_never();
                 self.probes.lock().insert(endpoint.to_owned(), (Instant::now(), answer));
-                Err(Failure::NotOwner)
+                let detail = match response.headers().get(headers::DETAIL) {
+                    Some(text) => format!("{:.DETAIL_CHARS_MAX$}", String::from_utf8_lossy(text.as_bytes())),
+                    None => format!("peer {peer} does not serve the key"),
+                };
+                let cause = Cause::read(response.headers()).unwrap_or(Cause::NotOwner);
+                Err(Failure::NotOwner(cause.with(detail)))
             }
             Some(why) if why == "overloaded" => Err(Failure::Overloaded),
             Some(_) | None => Ok(()),
@@ -167,11 +198,32 @@ impl Peers {
     }
 
     pub async fn form_of(&self, endpoint: &str, version: Version) -> Result<Form, Failure> {
-        match self.probe(endpoint, version, ProbeResult::lifetime).await {
-            ProbeResult::Reads(form) => Ok(form),
-            ProbeResult::Closed(why) => Err(Failure::Refused(why)),
-            ProbeResult::Silent => Err(Failure::Refused(format!("the peer at {endpoint} does not respond"))),
+        let form = self
+            .probe(endpoint, version, ProbeResult::lifetime)
+            .await
+            .into_form(endpoint);
+        form.map_err(|why| Failure::Refused(Cause::Unreachable.with(why)))
+    }
+
+    /// Tells the mesh if a peer that has left a request unanswered cannot be reached. No request waits for this probe.
+    pub fn investigate(self: &Arc<Self>, peer: &str, endpoint: &str, version: Version, serving: &Serving) {
+        let Ok(runtime) = Handle::try_current() else { return };
+        if !self.suspects.lock().insert(endpoint.to_owned()) {
+            return;
         }
+        let (this, serving) = (Arc::clone(self), serving.clone());
+        let (peer, endpoint) = (peer.to_owned(), endpoint.to_owned());
+        runtime.spawn(async move {
+            let pause = sleep(PROBE_EVERY);
+            if let Err(why) = ask(Arc::clone(&this.client), endpoint.clone(), version)
+                .await
+                .into_form(&endpoint)
+            {
+                serving.report_unreachable(&peer, &why);
+            }
+            pause.await;
+            this.suspects.lock().remove(&endpoint);
+        });
     }
 
     /// Resolves once a peer is frozen or cut off.
@@ -233,9 +285,12 @@ async fn ask(client: Arc<Client>, endpoint: String, version: Version) -> ProbeRe
 }
 
 /// Returns the response to a probe, and to a peer's request for a key that is not served here.
-pub(super) fn refusal() -> Response<Body> {
+pub(super) fn refusal(detail: Option<&str>) -> Response<Body> {
     let mut response = reply::text(StatusCode::MISDIRECTED_REQUEST, "this peer does not serve the key");
     headers::set(response.headers_mut(), headers::REFUSED, "not_owner");
     response.headers_mut().insert(headers::HOP, TWO);
+    if let Some(detail) = detail {
+        headers::set(response.headers_mut(), headers::DETAIL, detail);
+    }
     response
 }

@@ -30,6 +30,18 @@ impl Carried {
         }
     }
 
+    pub fn abandoned(&mut self) {
+        if let Some(work) = &mut self.0 {
+            work.abandoned();
+        }
+    }
+
+    pub fn excuse(&mut self) {
+        if let Some(work) = &mut self.0 {
+            work.excuse();
+        }
+    }
+
     pub fn becomes_stream(&mut self) {
         if let Some(work) = &mut self.0 {
             work.becomes_stream();

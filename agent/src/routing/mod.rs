@@ -3,6 +3,7 @@
 //! A request is repeated only if it has provably not reached a service, or if it is a read that has failed on a reader.
 
 mod call;
+mod causes;
 pub(crate) mod exchange;
 mod forward;
 mod held;
@@ -20,20 +21,20 @@ use std::{
     time::Duration,
 };
 
-use api_client::{Error, Result, Route, Router, peer::Member};
+use api_client::{Error, Result, Route, Router, peer::Member, shards::key_hash};
 use http::{
     HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header::CONNECTION, request::Parts,
 };
 use proto::v1::{GetNamespaceRequest, namespace::Ownership};
 use tokio::{
     sync::Semaphore,
-    time::{Instant, sleep, timeout, timeout_at},
+    time::{Instant, sleep, timeout},
 };
 use tokio_util::{sync::CancellationToken, task::TaskTracker};
 
 pub(crate) use self::call::{Call, Failure, Outcome};
 use self::{
-    call::Shape,
+    causes::OVERLOADED,
     held::HeldRequest,
     hop::Peers,
     running::{Access, Owner, Running},
@@ -45,15 +46,14 @@ use crate::{
         client::Client,
         headers::{self, Origin},
         replay::Upload,
-        reply::{self, Body},
+        reply::Body,
     },
-    metrics::Metrics,
     options::Rules,
+    report::{Cause, Record, Reporter, Stage},
 };
 
 /// The time for the close frames of forwarded WebSockets.
 const CLOSE_PAUSE: Duration = Duration::from_millis(50);
-const OVERLOADED: &str = "the service has too many requests at once: add instances, or raise --max-requests";
 
 /// The service that gets the requests whose key this peer serves.
 pub(crate) trait Serve {
@@ -96,7 +96,7 @@ pub(crate) struct Relay {
     owner: Option<Arc<Owner>>,
     peers: Arc<Peers>,
     turns: Semaphore,
-    metrics: Arc<Metrics>,
+    reporter: Arc<Reporter>,
     /// True once clients should move to another connection.
     is_leaving: AtomicBool,
     /// Ends the streams that are forwarded.
@@ -106,14 +106,14 @@ pub(crate) struct Relay {
 
 impl Relay {
     /// Returns the relay of a proxy, which forwards every request.
-    pub fn new(rules: Rules, router: Router, namespace: &str, agents: Arc<Client>, metrics: Arc<Metrics>) -> Self {
+    pub fn new(rules: Rules, router: Router, namespace: &str, agents: Arc<Client>, reporter: Arc<Reporter>) -> Self {
         Self {
             router,
             rules,
             owner: None,
             peers: Peers::new(agents, namespace),
             turns: Semaphore::new(held::TURNS),
-            metrics,
+            reporter,
             is_leaving: AtomicBool::new(false),
             closing: CancellationToken::new(),
             tunnels: TaskTracker::new(),
@@ -127,13 +127,20 @@ impl Relay {
         member: Member,
         custody: Arc<Custody>,
         agents: Arc<Client>,
-        metrics: Arc<Metrics>,
+        reporter: Arc<Reporter>,
     ) -> Self {
         custody.serving.set(member.serving()).ok();
         let owner = Owner::new(member, custody, rules.requests_max);
         Self {
             owner: Some(Arc::new(owner)),
-            ..Self::new(rules, namespace.router, &namespace.name, agents, metrics)
+            ..Self::new(rules, namespace.router, &namespace.name, agents, reporter)
+        }
+    }
+
+    /// Makes further errors name the failure of the service.
+    pub fn note_ending(&self, fate: String) {
+        if let Some(owner) = &self.owner {
+            owner.ending.set(fate).ok();
         }
     }
 
@@ -184,22 +191,24 @@ impl Relay {
         origin: Option<Origin>,
         local: &mut impl Serve,
     ) -> Response<Body> {
-        let (began, version, is_grpc) = (Instant::now(), request.version(), headers::is_grpc(request.headers()));
-        let (head, body) = request.into_parts();
+        let (version, is_grpc) = (request.version(), headers::is_grpc(request.headers()));
+        let (mut head, body) = request.into_parts();
         let upload = Upload::new(body, is_grpc, version < Version::HTTP_2);
-        let mut response = match self.route(head, upload.clone(), origin, local).await {
-            Ok(response) => response,
-            Err(Failure::Probe) => return hop::refusal(),
-            Err(failure) => {
-                if version < Version::HTTP_2 && matches!(failure, Failure::NotOwner) {
-                    // With an unread body, each attempt of the sender would need a new connection.
-                    Box::pin(timeout(self.rules.hold, upload.read_ahead())).await.ok();
-                }
-                self.report(failure, is_grpc)
-            }
-        };
+        let mut open = self
+            .reporter
+            .begin(&mut head, &upload, origin.as_ref(), &self.rules.keys);
+        let outcome = self.route(head, upload.clone(), origin, &mut open.record, local).await;
+        if matches!(outcome, Err(Failure::Probe)) {
+            open.discard();
+            return hop::refusal(None);
+        }
+        if version < Version::HTTP_2 && matches!(outcome, Err(Failure::NotOwner(_))) {
+            // With an unread body, each attempt of the sender would need a new connection.
+            Box::pin(timeout(self.rules.hold, upload.read_ahead())).await.ok();
+        }
+        let mut response = self.respond(outcome, &mut open.record, is_grpc);
+        open.close(&mut response);
         upload.forget();
-        self.metrics.duration.observe(began.elapsed().as_secs_f64());
         let keeps_http1 = version < Version::HTTP_2 && response.status() != StatusCode::SWITCHING_PROTOCOLS;
         // hyper closes a connection with an unread body. Its client must not send the next request into it.
         if keeps_http1 && (upload.is_open() || self.is_leaving.load(Ordering::Relaxed)) {
@@ -207,29 +216,6 @@ impl Relay {
                 .headers_mut()
                 .insert(CONNECTION, HeaderValue::from_static("close"));
         }
-        response
-    }
-
-    /// Counts a failure, and returns its response.
-    fn report(&self, failure: Failure, is_grpc: bool) -> Response<Body> {
-        let (metrics, error) = (&self.metrics, |status, why: &str| reply::error(status, why, is_grpc));
-        let (counter, response) = match failure {
-            Failure::Invalid(why) => (&metrics.invalid, error(StatusCode::BAD_REQUEST, &why)),
-            Failure::NotOwner | Failure::Probe => (&metrics.redirected, hop::refusal()),
-            Failure::Refused(why) => (&metrics.refused, error(StatusCode::SERVICE_UNAVAILABLE, &why)),
-            Failure::Overloaded => {
-                let mut response = error(StatusCode::SERVICE_UNAVAILABLE, OVERLOADED);
-                headers::set(response.headers_mut(), headers::REFUSED, "overloaded");
-                (&metrics.refused, response)
-            }
-            Failure::Broken(why) => (&metrics.failed, error(StatusCode::BAD_GATEWAY, &why)),
-            Failure::Reset(reason) => (&metrics.failed, reply::reset(reason)),
-            Failure::TimedOut => (
-                &metrics.failed,
-                error(StatusCode::GATEWAY_TIMEOUT, "the service has not responded in time"),
-            ),
-        };
-        counter.inc();
         response
     }
 
@@ -244,7 +230,14 @@ impl Relay {
         }
     }
 
-    async fn route(&self, mut head: Parts, upload: Upload, origin: Option<Origin>, local: &mut impl Serve) -> Outcome {
+    async fn route(
+        &self,
+        mut head: Parts,
+        upload: Upload,
+        origin: Option<Origin>,
+        record: &mut Record,
+        local: &mut impl Serve,
+    ) -> Outcome {
         let hop = self
             .peers
             .receive(&mut head, self.owner.as_ref().map(|owner| owner.member.id()))?;
@@ -254,10 +247,14 @@ impl Relay {
         }
         let key = self.routing_key(&call.head).map_err(Failure::Invalid)?;
         let key = key.as_deref();
+        record.hash = key.map(key_hash);
+        if let Some((texts, key)) = record.texts.as_mut().zip(key) {
+            texts.key = key.to_vec();
+        }
         // The choice ignores whether this peer could serve the read, so that reads spread from a single entry point too.
         if let Some(key) = key.filter(|_| call.is_read && !is_forwarded)
             && let Some(reader) = self.router.reader(key).ok().filter(Route::is_reader)
-            && let Some(outcome) = Box::pin(self.attempt_reader(&mut call, key, &reader, local)).await
+            && let Some(outcome) = Box::pin(self.attempt_reader(&mut call, record, key, &reader, local)).await
         {
             return outcome;
         }
@@ -266,57 +263,48 @@ impl Relay {
             (true, false) => Access::ReadOnOwner,
             (true, true) => Access::Read,
         };
-        let (mut held, mut turn, arrived) = (None, None, Instant::now());
+        let (mut held, mut turn) = (None, None);
         // Another peer's request goes no further, unless this peer has adopted it.
         let mut is_adopted = false;
         loop {
             let retried = held.is_some().then(Instant::now);
-            call.is_backlog |= retried > Some(arrived + SLOW);
-            let running = match self
-                .owner
-                .as_ref()
-                .map(|owner| owner.admit(key, access, call.is_nested))
-            {
+            record.held = retried.map_or(Duration::ZERO, |now| now - record.began);
+            call.is_backlog |= record.held > SLOW;
+            let running = match self.owner.as_ref().map(|owner| owner.admit(key, access, &call)) {
                 Some(Ok(running)) => Some(running),
                 Some(Err(Refusal::NotOwner)) | None => None,
                 Some(Err(Refusal::Wait(pause))) => {
                     drop(turn);
-                    let why = || {
-                        Failure::Refused("the key's process is still starting, or finishing its requests".to_owned())
-                    };
-                    turn = Some(
-                        HeldRequest::ensure(&mut held, self)?
-                            .turn_after(pause)
-                            .await
-                            .ok_or_else(why)?,
-                    );
+                    let why = self.note_pause(record, key);
+                    let next = HeldRequest::ensure(&mut held, self, &why)?.turn_after(pause);
+                    turn = Some(next.await.ok_or(Failure::Refused(why))?);
                     continue;
                 }
             };
             let may_take = |route: &Route| hop.as_ref().is_none_or(|hop| is_adopted && hop.may_take(route));
-            let attempt = self.attempt(&mut call, key, running, may_take, local);
+            let attempt = self.attempt(&mut call, record, key, running, may_take, local);
             let (why, tried) = match held::in_turn(turn.take(), pin!(attempt)).await {
                 // The requests that a move has held arrive together.
-                (Err(Failure::Overloaded), tried) if held.is_some() => (OVERLOADED.to_owned(), tried),
-                (Err(Failure::NotOwner), tried) => {
+                (Err(Failure::Overloaded), tried) if held.is_some() => (Cause::Overloaded.with(OVERLOADED), tried),
+                (Err(Failure::NotOwner(why)), tried) => {
                     // A late refusal comes from an owner that has held the request until its shard left.
                     if let Some(held) = held.as_mut().filter(|_| retried.is_some_and(|at| at.elapsed() > SLOW)) {
                         held.restart_hold();
                     }
-                    let peer = tried.as_ref().map_or("", Route::peer);
-                    (format!("peer {peer} does not serve the key"), tried)
+                    (why, tried)
                 }
                 (Err(Failure::Refused(why)), tried) => (why, tried),
                 (outcome, _) => return outcome,
             };
+            (record.stage, record.fault) = (Stage::Hold, Some(why.clone()));
             if let Some(hop) = hop.as_ref().filter(|_| !is_adopted) {
                 if Box::pin(hop.may_return(&call.upload)).await {
-                    return Err(Failure::NotOwner);
+                    return Err(Failure::NotOwner(why));
                 }
                 is_adopted = true;
             }
             if call.upload.attempt().is_some() {
-                turn = HeldRequest::ensure(&mut held, self)?
+                turn = HeldRequest::ensure(&mut held, self, &why)?
                     .next_turn(key, tried.as_ref())
                     .await;
             }
@@ -330,6 +318,7 @@ impl Relay {
     async fn attempt(
         &self,
         call: &mut Call,
+        record: &mut Record,
         key: Option<&[u8]>,
         running: Option<Running>,
         may_take: impl Fn(&Route) -> bool,
@@ -337,7 +326,7 @@ impl Relay {
     ) -> (Outcome, Option<Route>) {
         let (owner, key) = (self.owner.as_ref(), key.unwrap_or_default());
         if let Some(running) = running {
-            let outcome = self.serve_here(running, call, local).await;
+            let outcome = self.serve_here(running, call, record, local).await;
             let route = outcome.is_err().then(|| self.router.owner(key));
             return (outcome, route.and_then(Result::ok));
         }
@@ -345,64 +334,65 @@ impl Relay {
         let is_own = |route: &Route| owner.is_some_and(|owner| owner.member.id() == route.peer());
         let why = match &route {
             Ok(to) if may_take(to) && !is_own(to) => {
-                return (self.serve_at(call, key, to).await, route.ok());
+                return (self.serve_at(call, record, key, to).await, route.ok());
             }
-            Err(error) => error.detail(),
-            Ok(_) => "this peer is starting or stopping the key's shard, or has no lease",
+            Err(error) => Cause::NoOwner.with(error.detail().to_owned()),
+            Ok(to) => self.explain_refusal(key, to),
         };
-        (Err(Failure::Refused(why.to_owned())), route.ok())
+        (record.shard, record.route) = (route.as_ref().ok().map(Route::shard), None);
+        (Err(Failure::Refused(why)), route.ok())
     }
 
     /// Sends a read to a reader. Returns `None` if the owner must serve it instead.
-    async fn attempt_reader(&self, call: &mut Call, key: &[u8], to: &Route, local: &mut impl Serve) -> Option<Outcome> {
+    async fn attempt_reader(
+        &self,
+        call: &mut Call,
+        record: &mut Record,
+        key: &[u8],
+        to: &Route,
+        local: &mut impl Serve,
+    ) -> Option<Outcome> {
         let outcome = match self.owner.as_ref().filter(|own| own.member.id() == to.peer()) {
             Some(own) => {
-                let running = own.admit(Some(key), Access::Read, call.is_nested).ok()?;
-                self.serve_here(running, call, local).await
+                let running = own.admit(Some(key), Access::Read, call).ok()?;
+                self.serve_here(running, call, record, local).await
             }
-            None => self.serve_at(call, key, to).await,
+            None => self.serve_at(call, record, key, to).await,
         };
         (!matches!(
             outcome,
-            Err(Failure::NotOwner | Failure::Overloaded | Failure::Refused(_) | Failure::Broken(_) | Failure::Reset(_))
+            Err(Failure::NotOwner(_)
+                | Failure::Overloaded
+                | Failure::Refused(_)
+                | Failure::Broken(_)
+                | Failure::Reset(_))
         ))
         .then_some(outcome)
     }
 
-    async fn serve_here(&self, mut running: Running, call: &mut Call, local: &mut impl Serve) -> Outcome {
+    async fn serve_here(
+        &self,
+        mut running: Running,
+        call: &mut Call,
+        record: &mut Record,
+        local: &mut impl Serve,
+    ) -> Outcome {
+        (record.stage, record.shard, record.route) = (call.shape.stage_at(Stage::Service), running.shard(), None);
         if !running.take_place(call.shape.is_stream) {
             return Err(Failure::Overloaded);
         }
-        let (upload, is_reader) = (call.upload.clone(), running.is_reader());
-        let outcome = within_timeout(call.shape, &upload, pin!(local.serve(running, call))).await;
-        self.metrics.local.inc_by(u64::from(outcome.is_ok()));
-        match outcome {
+        let is_reader = running.is_reader();
+        match local.serve(running, call).await {
             Err(Failure::Broken(why)) if is_reader => Err(Failure::Refused(why)),
-            Err(Failure::Reset(reason)) if is_reader => Err(Failure::Refused(reason.to_string())),
+            Err(Failure::Reset(reason)) if is_reader => Err(Failure::Refused(Cause::Broken.with(reason.to_string()))),
             outcome => outcome,
         }
     }
 
-    async fn serve_at(&self, call: &mut Call, key: &[u8], to: &Route) -> Outcome {
+    async fn serve_at(&self, call: &mut Call, record: &mut Record, key: &[u8], to: &Route) -> Outcome {
         let (shape, upload) = (call.shape, call.upload.clone());
         // Boxed, so that a request that is served here needs less memory.
-        let forwarded = Box::pin(self.forward(call, key, to));
-        let outcome = within_timeout(shape, &upload, forwarded).await;
-        self.metrics.forwarded.inc_by(u64::from(outcome.is_ok()));
-        outcome
-    }
-}
-
-/// Limits the time from a request's last data to the start of its response. A gRPC call has its own deadline, or is a watch.
-async fn within_timeout(shape: Shape, upload: &Upload, mut outcome: impl Future<Output = Outcome> + Unpin) -> Outcome {
-    if shape.is_grpc {
-        return outcome.await;
-    }
-    let mut since = Instant::now();
-    loop {
-        if let Ok(outcome) = timeout_at(since + shape.response_timeout, &mut outcome).await {
-            return outcome;
-        }
-        since = upload.sent_at().filter(|sent| *sent > since).ok_or(Failure::TimedOut)?;
+        let forwarded = Box::pin(self.forward(call, record, key, to));
+        shape.within_timeout(&upload, forwarded).await
     }
 }

@@ -3,7 +3,7 @@
 use std::{
     collections::BTreeMap,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicUsize, Ordering},
     },
 };
@@ -16,10 +16,14 @@ use http::{Extensions, HeaderMap, HeaderValue};
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep_until};
 
-use super::load::{Carried, Load};
+use super::{
+    Call,
+    load::{Carried, Load},
+};
 use crate::{
     custody::{Custody, Refusal, SLOW, Work, WorkKind},
     http::headers,
+    report::{Cause, Fault},
 };
 
 const TOKEN_TEXTS_MAX: usize = 1_024;
@@ -30,6 +34,8 @@ const STREAMS_MAX: usize = 30_000;
 pub(super) struct Owner {
     pub member: Member,
     pub custody: Arc<Custody>,
+    /// The fate of a service that has failed, such as "has exited with code 1".
+    pub ending: OnceLock<String>,
     /// The two headers of recent tokens, so that no request formats them again.
     token_texts: Mutex<BTreeMap<Token, [Option<HeaderValue>; 2]>>,
     load: Load,
@@ -53,6 +59,7 @@ impl Owner {
             load: Load::new(member.clone()),
             member,
             custody,
+            ending: OnceLock::new(),
             token_texts: Mutex::default(),
             unanswered: AtomicUsize::new(0),
             unanswered_max,
@@ -60,7 +67,7 @@ impl Owner {
     }
 
     /// Returns the right to serve one request.
-    pub fn admit(self: &Arc<Self>, key: Option<&[u8]>, access: Access, is_nested: bool) -> Result<Running, Refusal> {
+    pub fn admit(self: &Arc<Self>, key: Option<&[u8]>, access: Access, call: &Call) -> Result<Running, Refusal> {
         let (member, namespace) = (&self.member, &self.custody.namespace);
         let read = key.filter(|_| access != Access::Write).map(|key| {
             let hold = member.hold_read_in(namespace, key);
@@ -72,7 +79,9 @@ impl Owner {
         let owned = key.filter(|_| reader.is_none());
         let (work, claim) = self
             .custody
-            .admit(owned.map(key_hash), is_nested, || member.claim_in(namespace, owned?))?;
+            .admit(owned.map(key_hash), call.is_nested, call.label, || {
+                member.claim_in(namespace, owned?)
+            })?;
         Ok(Running {
             owner: Arc::clone(self),
             work,
@@ -128,6 +137,22 @@ impl Running {
 
     pub fn is_reader(&self) -> bool {
         self.reader.is_some()
+    }
+
+    pub(super) fn shard(&self) -> Option<u32> {
+        let read = self.read.as_ref().map(|read| read.shard.shard);
+        self.claim.as_ref().map(|claim| claim.shard.shard).or(read)
+    }
+
+    /// Returns the reason why it was cut.
+    pub(super) fn explain_cut(&self) -> Fault {
+        let outage = self.owner.outage().filter(|fault| fault.cause != Cause::NoOwner);
+        let cause = if self.kind == WorkKind::Request {
+            Cause::Moving
+        } else {
+            Cause::Cut
+        };
+        outage.unwrap_or(cause.with("the key's shard has stopped here"))
     }
 
     /// Writes the claim into a request's headers.

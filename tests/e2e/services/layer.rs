@@ -166,6 +166,19 @@ fn send(address: &str, path: &str) -> (u16, String) {
 }
 
 #[test]
+fn layer_logs_requests_and_counts_keys_if_asked() {
+    let (fleet, log) = (LayeredService::new(1), tempfile::NamedTempFile::new().unwrap());
+    let server = fleet.start_with(SOON, |options| {
+        (options.access_log, options.counts_keys) = (Some(log.path().to_owned()), true);
+    });
+    assert_eq!(send(&server.address, "/echo/k").0, 200);
+    assert!(server.layer.hot_keys().unwrap().ends_with(r#" "k""#));
+    wait(server.layer.leave()).unwrap();
+    let line: serde_json::Value = serde_json::from_reader(log).unwrap();
+    assert_eq!([&line["path"], &line["outcome"]], ["/echo/{key}", "local"]);
+}
+
+#[test]
 fn a_request_at_any_server_reaches_the_owner_with_its_claim() {
     let fleet = LayeredService::new(1);
     let owner = fleet.start(SOON);
@@ -174,7 +187,7 @@ fn a_request_at_any_server_reaches_the_owner_with_its_claim() {
     assert_eq!(served, (200, format!("{token} body")));
     let other = fleet.start(SOON);
     assert_eq!(send(&other.address, "/echo/k"), served);
-    assert!(other.layer.metrics().contains(r#"{outcome="forwarded"} 1"#));
+    assert!(other.layer.metrics().contains(r#",outcome="forwarded"} 1"#));
     assert_eq!(send(&other.address, "/echo").0, 400);
     assert_eq!(send(&other.address, "/readyz").0, 200);
 

@@ -1,5 +1,7 @@
 //! The options of a join.
 
+mod failed_start;
+
 use std::{future::IntoFuture, io, path::PathBuf, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
@@ -236,6 +238,7 @@ impl Join {
             IsolatedDuty::new(duty, self.callback_timeout, Arc::new(spawn), failure.clone())
                 .ending_on_failed_start(self.ends_on_failed_start)
         };
+        let failure_flag = Arc::new(super::FailureFlag::default());
         let supervisor = Supervisor {
             registrar,
             request: self.request,
@@ -249,6 +252,7 @@ impl Join {
             hold_timeout: self.callback_timeout,
             stop: stop_signal,
             failure,
+            has_failed: Arc::clone(&failure_flag.0),
             pending_join: Some(report_join),
         };
         let contact = supervisor.contact.subscribe();
@@ -258,6 +262,7 @@ impl Join {
             service,
             serving,
             contact,
+            failure_flag,
             stop,
             outcome,
             holder: None,
