@@ -55,7 +55,7 @@ visit_home() {
 }
 
 tour_service() {
-    local n port count process owner token old_owner old_token survivor killed took deadline=$((SECONDS + 60))
+    local n port count process owner token old_owner old_token survivor killed took story deadline=$((SECONDS + 60))
     chapter "A web server that knows nothing of MeshKit (samples/visits) runs three times, each under an agent"
     for n in 1 2 3; do start_agent "$n"; done
     until keys_are_shared; do
@@ -85,6 +85,11 @@ tour_service() {
         fail "the fencing token went from $old_token to $token, and should have risen."
     tell "A new owner served the key $took ms after the kill. It counts from 1, because MeshKit does not copy data."
     tell "The fencing token rose from $old_token to $token, so a store can refuse a late write of the old owner."
+    chapter "Later, ask why the key was down. The mesh derives the answer from its history"
+    typed mesh why visits home
+    story=$(mesh why visits home) || fail "the key's past could not be read."
+    tell "$story"
+    [[ $story == *"owner_crashed: $old_owner "* ]] || fail "that should name the crash of $old_owner."
     tell "The tour continues with an empty mesh."
 }
 

@@ -72,6 +72,11 @@ impl Mesh {
         })
     }
 
+    /// Returns an admin's client.
+    pub(crate) fn client(&self) -> &Client {
+        &self.client
+    }
+
     /// The processes.
     pub fn processes(&self) -> &harness::Mesh {
         &self.processes

@@ -6,6 +6,7 @@
 
 mod fill;
 mod report;
+mod why;
 
 use std::{
     fs,
@@ -44,11 +45,13 @@ pub enum Part {
     Replay,
     /// Rebuild of a wiped node from a snapshot, under write load.
     Rebuild,
+    /// Time of `mesh why`. It uses a separate mesh, whose keys move and split during the fill.
+    Why,
 }
 
 impl Part {
     /// All parts.
-    pub const ALL: [Self; 4] = [Self::Memory, Self::Restart, Self::Replay, Self::Rebuild];
+    pub const ALL: [Self; 5] = [Self::Memory, Self::Restart, Self::Replay, Self::Rebuild, Self::Why];
 }
 
 impl std::fmt::Display for Part {
@@ -58,6 +61,7 @@ impl std::fmt::Display for Part {
             Self::Restart => "restart",
             Self::Replay => "replay",
             Self::Rebuild => "rebuild",
+            Self::Why => "why",
         })
     }
 }
@@ -92,7 +96,15 @@ pub fn run(
         progress("filling a mesh that flushes nothing".to_owned());
         report.replay = Some(measure_replay(&runtime, plan, environment)?);
     }
-    if parts.iter().all(|part| *part == Part::Replay) {
+    if parts.contains(&Part::Why) {
+        progress("filling a mesh while keys move and split".to_owned());
+        let mesh = Mesh::start_with(Options {
+            environment: environment.to_vec(),
+            ..Options::default()
+        })?;
+        report.why = runtime.block_on(why::measure(&mesh, plan))?;
+    }
+    if parts.iter().all(|part| matches!(part, Part::Replay | Part::Why)) {
         return Ok(report);
     }
     progress("filling a mesh".to_owned());

@@ -242,7 +242,7 @@ impl AdminCalls {
     }
 }
 
-fn namespace(number: usize) -> String {
+pub(crate) fn namespace(number: usize) -> String {
     format!("space-{number:03}")
 }
 

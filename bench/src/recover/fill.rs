@@ -15,10 +15,14 @@ const LINKS: usize = 16;
 pub(super) async fn mesh(mesh: &Mesh, plan: Plan) -> Result<()> {
     mesh.limit_peers(plan.peers).await?;
     mesh.register(plan.peers).await?;
+    patch(mesh, plan.peers, plan.entries.saturating_sub(plan.peers)).await
+}
+
+/// Patches the registered peers in turn.
+pub(super) async fn patch(mesh: &Mesh, peers: usize, patches: usize) -> Result<()> {
     let (tls, leader) = mesh.leader().await?;
     let links = open_links(&tls, &leader).await?;
-    let patches = plan.entries.saturating_sub(plan.peers);
-    fill(&mesh.target()?, &links, plan.peers, patches).await
+    fill(&mesh.target()?, &links, peers, patches).await
 }
 
 /// Starts etcd next to a mesh, and writes one key for each of the plan's peers and entries.

@@ -36,6 +36,8 @@ pub struct Report {
     pub(super) restart: Option<Duration>,
     pub(super) replay: Option<Duration>,
     pub(super) rebuilt: Option<RebuildResult>,
+    /// The description and the time of each query.
+    pub(super) why: Vec<(String, Duration)>,
 }
 
 impl Report {
@@ -48,6 +50,7 @@ impl Report {
             restart: None,
             replay: None,
             rebuilt: None,
+            why: Vec::new(),
         }
     }
 
@@ -106,6 +109,9 @@ impl Report {
                     100.0 * meanwhile / before.max(1.0)
                 ),
             );
+        }
+        for (query, took) in &self.why {
+            line(query, format!("{} ms", took.as_millis()));
         }
         table
     }

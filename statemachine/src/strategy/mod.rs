@@ -10,7 +10,7 @@ mod locality;
 mod rendezvous;
 mod ring;
 
-pub use statemachine_rules::hash::{key_hash, shard_of};
+pub use statemachine_rules::hash::{key_hash, shard_of, shard_of_hash};
 
 pub use self::{
     assign::{Bounds, assign, assign_while},

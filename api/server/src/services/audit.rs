@@ -252,7 +252,7 @@ impl Scan {
 }
 
 /// Converts a timestamp to ms since 1970, rounded up.
-fn timestamp_ms(field: &str, time: Option<&prost_types::Timestamp>) -> Result<Option<u64>, Error> {
+pub(super) fn timestamp_ms(field: &str, time: Option<&prost_types::Timestamp>) -> Result<Option<u64>, Error> {
     let Some(time) = time else { return Ok(None) };
     let seconds = u64::try_from(time.seconds);
     let nanos = u64::try_from(time.nanos).ok().filter(|nanos| *nanos < 1_000_000_000);

@@ -709,7 +709,7 @@ async fn propose(world: &World, command: statemachine::Command) -> u64 {
 }
 
 /// Compacts all history up to now, and returns the floor.
-async fn compact(world: &World) -> u64 {
+pub async fn compact(world: &World) -> u64 {
     let view = world.leader().handle.view();
     let mesh = &view.state().mesh;
     let signed = mesh.position().revision;

@@ -5,20 +5,20 @@ use std::sync::Arc;
 use proto::v1::{self, list_shard_history_response::Entry};
 use raft::View;
 use statemachine::{
-    MeshState, OperationId, Record, RecordedUnit, Revision,
-    record::{Kind, MoveCause, Plan, Shard, ShardId},
+    OperationId, RecordedUnit, Revision,
+    record::{Kind, MoveCause, Plan, ShardId},
 };
 use tonic::Response;
 
 use super::{missing_shard_error, shard_id};
 use crate::{
     Error,
-    read::{
-        cursor::Filter,
-        history::{ReadCancellation, changed_record},
-        paging::Page,
+    read::{cursor::Filter, history::ReadCancellation, paging::Page},
+    services::{
+        Api, ServiceRequest,
+        attribution::{advanced_plan, attribute_to_operation, attribute_to_plan, entry, shard_change},
+        why,
     },
-    services::{Api, ServiceRequest},
     wire::convert,
 };
 
@@ -56,15 +56,19 @@ impl Api {
         let (view, max) = (page.view.clone(), page.limit.saturating_add(1));
         let wanted = shard.clone();
         let read = move |cancellation: &ReadCancellation| {
-            let mut entries = Vec::new();
+            let (mut entries, mut reader) = (Vec::new(), why::Reader::new(&view, cancellation));
             for revision in view.changes_before(Kind::Shard, &id, below, max)? {
                 if cancellation.is_cancelled() {
                     return Err(crate::read::history::deadline_error());
                 }
                 let Some(recorded) = view.unit(revision)? else { continue };
-                let Some(mut entry) = entry(&recorded, &id) else {
+                let Some((before, _)) = shard_change(&recorded, &id) else {
                     continue;
                 };
+                let mut entry = entry(&recorded, &id);
+                if let Some(before) = before {
+                    entry.previous_serving = why::serving_before(&mut reader, before, &recorded.unit)?;
+                }
                 if let Some(plan) = plan_of(&view, &recorded, &id)? {
                     attribute_to_plan(&mut entry, &plan, &wanted, &view.state().mesh);
                 }
@@ -78,7 +82,10 @@ impl Api {
         let reach = call.reach();
         found.retain(|entry| reach.had_namespace(mesh, &shard.namespace, Revision(entry.revision)));
         for entry in &mut found {
-            attribute_to_operation(entry, mesh);
+            let id = entry.operation.parse::<OperationId>().ok();
+            if let Some(operation) = id.and_then(|id| mesh.operation(&id)) {
+                attribute_to_operation(entry, operation);
+            }
             if let Some(shard) = &mut entry.shard {
                 convert::add_routing(shard, mesh);
             }
@@ -121,43 +128,6 @@ pub(in crate::services) fn mover(view: &View, shard: &ShardId, revision: Revisio
     Ok(None)
 }
 
-/// Adds the requester and reason to a change that a controller made for an operation.
-fn attribute_to_operation(entry: &mut Entry, mesh: &MeshState) {
-    let id = entry.operation.parse::<OperationId>().ok();
-    let Some(operation) = id.and_then(|id| mesh.operation(&id)) else {
-        return;
-    };
-    attribute(entry, &operation.actor, &operation.reason, &operation.ticket);
-}
-
-/// Names the requester of a change, and adds the request's reason and ticket unless the change has its own.
-fn attribute(entry: &mut Entry, requester: &str, reason: &str, ticket: &str) {
-    requester.clone_into(&mut entry.asked_by);
-    for (own, requested) in [(&mut entry.reason, reason), (&mut entry.ticket, ticket)] {
-        if own.is_empty() {
-            requested.clone_into(own);
-        }
-    }
-}
-
-fn attribute_to_plan(entry: &mut Entry, plan: &Plan, shard: &ShardId, mesh: &MeshState) {
-    entry.plan = plan.id.to_string();
-    attribute(
-        entry,
-        plan.requester().unwrap_or(&plan.actor),
-        &plan.reason,
-        &plan.ticket,
-    );
-    if let Some(body) = mesh.plan_body(&plan.id) {
-        let found = body
-            .moves
-            .iter()
-            .zip(body.move_reasons())
-            .find(|(planned, _)| planned.shard == *shard);
-        entry.why = found.map(|(_, why)| why).unwrap_or_default();
-    }
-}
-
 /// Returns the plan whose move of a shard began, advanced or ended in a unit.
 ///
 /// A move does not store its plan id. The unit that began the move contains the plan record, even if the plan was
@@ -177,60 +147,4 @@ fn plan_of(view: &View, recorded: &RecordedUnit, id: &str) -> Result<Option<Arc<
         }
     }
     Ok(None)
-}
-
-/// Returns the plan whose next moves a unit began.
-fn advanced_plan(recorded: &RecordedUnit) -> Option<Arc<Plan>> {
-    let (_, id) = recorded.unit.target.split_once('/')?;
-    match changed_record(recorded, Kind::Plan, id)? {
-        Record::Plan(plan) => Some(plan),
-        _ => None,
-    }
-}
-
-/// Returns a shard before and after a unit, or `None` if the unit did not change it.
-fn shard_change<'a>(recorded: &'a RecordedUnit, id: &str) -> Option<(Option<&'a Shard>, Option<&'a Shard>)> {
-    let mut all = recorded.unit.changes().iter();
-    let change = all.find(|change| change.key().is_some_and(|(kind, key)| kind == Kind::Shard && key == id))?;
-    Some((shard(change.before.as_ref()), shard(change.after.as_ref())))
-}
-
-/// Builds the history entry for one revision's change to a shard.
-fn entry(recorded: &RecordedUnit, id: &str) -> Option<Entry> {
-    let unit = &recorded.unit;
-    let (before, after) = shard_change(recorded, id)?;
-    let owner = before.and_then(|before| before.owner.as_ref());
-    let operation_of = |shard: Option<&Shard>| {
-        let moving = shard?.moving.as_ref()?;
-        moving.operation.as_ref().map(ToString::to_string)
-    };
-    // A move that waits for no peer ends in the unit that begins it. Only the unit's target then names the operation.
-    let unit_operation = || match unit.action.as_str() {
-        "shards.begin_moves" => unit.target.strip_prefix("operation/").map(str::to_owned),
-        _ => None,
-    };
-    let operation = operation_of(after)
-        .or_else(|| operation_of(before))
-        .or_else(unit_operation);
-    Some(Entry {
-        revision: unit.position.revision.0,
-        action: unit.action.clone(),
-        actor: unit.origin.actor.clone(),
-        reason: unit.origin.reason.clone(),
-        ticket: unit.origin.ticket.clone(),
-        at: Some(convert::time(unit.stamp.wall_ms)),
-        previous_owner: owner.map(ToString::to_string).unwrap_or_default(),
-        shard: after.map(convert::shard),
-        operation: operation.unwrap_or_default(),
-        asked_by: String::new(),
-        plan: String::new(),
-        why: String::new(),
-    })
-}
-
-fn shard(record: Option<&Record>) -> Option<&Shard> {
-    match record {
-        Some(Record::Shard(shard)) => Some(shard),
-        _ => None,
-    }
 }

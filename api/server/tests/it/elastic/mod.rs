@@ -4,6 +4,7 @@ mod loads;
 mod namespaces;
 mod resize;
 mod watches;
+mod why;
 
 use serde_json::{Value, json};
 use statemachine::{ObservePeers, Placement, SetReaders, ShapeNamespace, record::Health};

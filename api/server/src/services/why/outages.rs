@@ -1,0 +1,128 @@
+//! Replays [`statemachine::serving`] over a key's records, and joins the results into intervals.
+
+use proto::v1::key_timeline;
+use statemachine::{
+    record::Observations,
+    serving::{Outage, State},
+};
+
+use super::records::Records;
+use crate::wire::convert;
+
+/// Maximum number of causes that are shown after an outage's first.
+const LATER_CAUSES_MAX: usize = 16;
+/// A shorter doubt is part of every move.
+const DOUBT_MIN_MS: u64 = 1_000;
+
+/// A key's records, from a time until the next step.
+pub(super) struct Step {
+    pub(super) at_ms: u64,
+    pub(super) records: Records,
+}
+
+impl Step {
+    pub(super) fn starts_in_outage(&self, observed: &Observations) -> bool {
+        self.records
+            .facts(observed)
+            .is_some_and(|facts| facts.outage(self.at_ms).is_some())
+    }
+}
+
+/// An unbroken time without known service. A stop on purpose is an interval of its own.
+pub(super) struct Interval {
+    pub(super) first: Outage,
+    /// Each has its own start.
+    later: Vec<Outage>,
+    pub(super) until_ms: Option<u64>,
+}
+
+impl Interval {
+    fn causes(&self) -> impl DoubleEndedIterator<Item = &Outage> {
+        std::iter::once(&self.first).chain(&self.later)
+    }
+
+    /// Returns the state and the cause at a time within the interval, with the interval's start.
+    pub(super) fn at(&self, at_ms: u64) -> Option<Outage> {
+        let cause = self.causes().rfind(|cause| cause.since_ms <= at_ms)?;
+        self.until_ms.is_none_or(|until_ms| at_ms < until_ms).then(|| Outage {
+            since_ms: self.first.since_ms,
+            ..cause.clone()
+        })
+    }
+
+    pub(super) fn has_too_many_causes(&self) -> bool {
+        self.later.len() > LATER_CAUSES_MAX
+    }
+
+    /// Converts the interval. If it has too many causes, it keeps the first time of each.
+    pub(super) fn to_message(&self) -> key_timeline::Outage {
+        let mut shown: Vec<&Outage> = Vec::new();
+        for next in &self.later {
+            let is_repeated = shown
+                .iter()
+                .any(|one| (one.state, one.cause) == (next.state, next.cause));
+            if shown.len() < LATER_CAUSES_MAX && !(is_repeated && self.has_too_many_causes()) {
+                shown.push(next);
+            }
+        }
+        key_timeline::Outage {
+            serving: Some(convert::serving(Some(&self.first))),
+            until: self.until_ms.map(convert::time),
+            later_causes: shown.into_iter().map(Some).map(convert::serving).collect(),
+        }
+    }
+}
+
+/// Returns the intervals of steps that are in order of time, up to `end_ms`.
+pub(super) fn replay(steps: &[Step], observed: &Observations, end_ms: u64) -> Vec<Interval> {
+    let (mut intervals, mut owned_ms) = (Vec::new(), 0);
+    let owner = |step: &Step| step.records.shard.as_ref().map(|shard| shard.owner.clone());
+    for (index, step) in steps.iter().enumerate().take_while(|(_, step)| step.at_ms <= end_ms) {
+        if index > 0 && owner(&steps[index - 1]) != owner(step) {
+            owned_ms = step.at_ms;
+        }
+        let next_ms = steps.get(index + 1).map_or(u64::MAX, |next| next.at_ms);
+        let facts = step.records.facts(observed);
+        let mut times = facts.map(|facts| facts.turning_points()).unwrap_or_default();
+        times.retain(|at_ms| step.at_ms < *at_ms && *at_ms < next_ms && *at_ms <= end_ms);
+        for at_ms in std::iter::once(step.at_ms).chain(times) {
+            // An owner's trouble may be dated back, but not to the time of another owner.
+            let outage = facts.and_then(|facts| facts.outage(at_ms)).map(|outage| Outage {
+                since_ms: outage.since_ms.max(owned_ms),
+                ..outage
+            });
+            extend(&mut intervals, at_ms, outage);
+        }
+    }
+    intervals.retain(|one| {
+        let is_long = one
+            .until_ms
+            .is_none_or(|until_ms| until_ms >= one.first.since_ms + DOUBT_MIN_MS);
+        is_long || one.causes().any(|cause| cause.state != State::Uncertain)
+    });
+    intervals
+}
+
+/// Adds the result that holds from `at_ms` on.
+fn extend(intervals: &mut Vec<Interval>, at_ms: u64, outage: Option<Outage>) {
+    let ended_ms = intervals
+        .last_mut()
+        .map_or(0, |last| *last.until_ms.get_or_insert(at_ms));
+    let Some(mut outage) = outage else { return };
+    outage.since_ms = outage.since_ms.max(ended_ms);
+    let is_stopped = |one: &Outage| one.state == State::Stopped;
+    match intervals.last_mut() {
+        Some(last) if outage.since_ms == ended_ms && is_stopped(&last.first) == is_stopped(&outage) => {
+            last.until_ms = None;
+            let latest = last.later.last().unwrap_or(&last.first);
+            if (latest.state, latest.cause, &latest.peer) != (outage.state, outage.cause, &outage.peer) {
+                last.later.push(outage);
+            }
+        }
+        Some(_) | None => intervals.push(Interval {
+            first: outage,
+            later: Vec::new(),
+            until_ms: None,
+        }),
+    }
+}

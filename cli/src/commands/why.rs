@@ -1,0 +1,59 @@
+//! `mesh why`
+
+mod moment;
+
+use std::time::Duration;
+
+use api_client::shards::key_hash;
+use jiff::tz::TimeZone;
+use proto::v1::ExplainKeyRequest;
+
+use crate::{app::App, failure::Failure, listing, output::why, services::explain_unimplemented, values};
+
+/// Arguments of `mesh why`.
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// The namespace's id
+    #[arg(value_parser = values::id)]
+    namespace: String,
+    /// The key, as text. Only its hash is sent
+    #[arg(value_name = "KEY", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    text: String,
+    /// The end of the period: 03:12 in local time, 03:12Z, "yesterday 11pm", 2026-01-31T03:12:00Z, or "20m ago" [default: now]
+    #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
+    at: Option<String>,
+    /// The length of the period [default: 1h]
+    #[arg(long, value_name = "DURATION", value_parser = values::duration)]
+    since: Option<Duration>,
+}
+
+pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
+    let now = app.display_options().now;
+    let at = args.at.map(|text| {
+        moment::parse(&text, &now.to_zoned(TimeZone::system())).ok_or_else(|| {
+            let hint =
+                "write a time such as 03:12, 03:12Z, \"yesterday 11pm\", \"2026-01-31 03:12 +01:00\" or \"20m ago\"";
+            Failure::usage(format!("cannot read --at: `{text}` is not a time"), hint)
+        })
+    });
+    let request = ExplainKeyRequest {
+        namespace: args.namespace,
+        key: String::new(),
+        key_hash: format!("{:016x}", key_hash(args.text.as_bytes())),
+        at: at.transpose()?.map(|at| prost_types::Timestamp {
+            seconds: at.as_second(),
+            nanos: at.subsec_nanosecond(),
+        }),
+        since: args.since.map(values::proto_duration),
+    };
+    let timeline = app
+        .client()?
+        .explain_key(request)
+        .await
+        .map_err(explain_unimplemented)?
+        .message;
+    let name = format!("key/{}/{}", timeline.namespace, timeline.key_hash);
+    listing::show_response(app, &timeline, &name, |display| {
+        why::timeline(&args.text, &timeline, display)
+    })
+}
