@@ -218,6 +218,10 @@ impl Core {
         self.dirty = DirtyShards::All;
     }
 
+    pub(super) fn id(&self) -> &str {
+        &self.id
+    }
+
     /// Returns the end of the lease, if there is one for the current epoch.
     pub fn lease_until(&self) -> Option<Duration> {
         let lease = self.lease.filter(|lease| lease.epoch == self.known.epoch);

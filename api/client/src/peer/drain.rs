@@ -8,6 +8,15 @@ use super::{Shard, StopReason};
 /// A value that keeps new requests out. The peer drops it once their keys can no longer be claimed.
 pub type DrainGuard = Box<dyn Send>;
 
+/// The work for which a shard's move waits.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Blocker {
+    /// A description for operators. It reaches the mesh, so it must contain no key and no path.
+    pub detail: String,
+    /// The time since which new requests wait too; `None` while they are served.
+    pub holding_since: Option<Instant>,
+}
+
 /// The callbacks of a server that tracks its own requests, as `mesh agent` and the tower layer do.
 ///
 /// Without them, a shard refuses requests as soon as its move asks for a stop, so one slow request stalls all its keys.
@@ -19,6 +28,12 @@ pub trait Drain: Send + Sync + 'static {
 
     /// Delays the listener's `stop` or `resize`. The shard can no longer be claimed.
     fn before_stop(&self, shard: &Shard, reason: StopReason) -> BoxFuture<'static, ()>;
+
+    /// Returns the work that delays a shard's move or stop. The peer calls it for each heartbeat during that delay.
+    fn blocker(&self, shard: &Shard) -> Option<Blocker> {
+        let _ = shard;
+        None
+    }
 
     /// Announces that the peer hands its shards over, and should have left by `deadline`.
     fn on_hand_over(&self, deadline: Instant);

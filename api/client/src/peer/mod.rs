@@ -37,6 +37,7 @@ mod failures;
 mod listener;
 mod member;
 mod meter;
+mod obstacles;
 mod range_map;
 mod run;
 mod serving;
@@ -52,14 +53,14 @@ use self::callbacks::{Callbacks, Inline};
 use crate::{Client, Error, shards::Token};
 
 pub use claim::{Claim, Hold, ReadClaim};
-pub use drain::{Drain, DrainGuard};
+pub use drain::{Blocker, Drain, DrainGuard};
 pub use event::{Condition, Owner, ShardKey, StopReason, Why};
 pub use failures::fail_stop;
 pub use listener::{Listener, Resizing};
 #[cfg(feature = "simulation")]
 pub use member::Simulator;
 pub use member::{Join, Member};
-pub use serving::{Serving, Work};
+pub use serving::{Lease, Serving, Work};
 pub use shard::Shard;
 pub use wire::{ClientWire, Wire};
 

@@ -11,7 +11,7 @@ use std::{
 };
 
 use futures::FutureExt as _;
-use proto::v1::{HeartbeatRequest, WatchShardsRequest, presence};
+use proto::v1::{HeartbeatRequest, HeartbeatResponse, WatchShardsRequest, presence};
 use tokio::{
     sync::{Semaphore, mpsc, watch},
     task::JoinSet,
@@ -19,7 +19,7 @@ use tokio::{
 };
 
 use super::{
-    Condition, Peer, Report, Resizing, Shard,
+    Condition, Peer, Report, Resizing, Serving, Shard,
     core::Core,
     event::{Event, ShardKey},
     wire::{PERIOD_MAX, duration},
@@ -291,14 +291,16 @@ impl PeerTask {
             history_mark: self.contact.borrow().history_mark.clone(),
             ..HeartbeatRequest::default()
         };
+        self.update_blockers();
         self.peer.serving.fill_heartbeat(&mut request, &self.core);
         // Read the clock before sending, so that retries count against the lease.
         let sent = self.started.elapsed();
-        let response = self.peer.wire.heartbeat(request);
+        let (sent_at, response) = (Instant::now(), self.peer.wire.heartbeat(request));
         let (peer, contact, serving) = (self.peer.id.clone(), self.contact.clone(), self.peer.serving.clone());
         let drains = self.peer.drain.is_some();
         self.tasks.spawn(async move {
             let mut response = response.await;
+            record_heartbeat(&serving, sent_at, &response);
             if let Some(response) = response
                 .as_mut()
                 .ok()
@@ -347,6 +349,19 @@ impl PeerTask {
                 .collect()
         });
     }
+}
+
+/// Records that a heartbeat's obstacles have arrived, and why it brought no lease.
+fn record_heartbeat(serving: &Serving, sent: Instant, response: &Result<HeartbeatResponse, Error>) {
+    if response.is_ok() {
+        serving.with_obstacles(|obstacles| obstacles.on_delivered(sent));
+    }
+    serving.set_renewal_failure(match response {
+        Ok(response) if duration(response.lease).is_zero() => Some("the leader grants no lease".to_owned()),
+        Ok(_) => None,
+        Err(error) if is_refusal(error) => Some(format!("the control plane refuses the peer ({})", error.code())),
+        Err(error) => Some(format!("heartbeats to the control plane fail ({})", error.code())),
+    });
 }
 
 /// Starts a watch on the peer's own shards.

@@ -1,5 +1,7 @@
 //! The shards that a peer may serve at this moment, for request handlers to consult.
 
+mod lease;
+mod reports;
 mod table;
 mod work;
 
@@ -11,7 +13,7 @@ use statemachine_rules::hash::key_hash;
 use tokio::time::Instant;
 
 use self::table::Table;
-pub use self::work::Work;
+pub use self::{lease::Lease, work::Work};
 use super::{Claim, Hold, ReadClaim, Shard, ShardKey, claim::Holds, core::Core, event::Action, meter::ledger::Account};
 use crate::{clock::LeaseInstant, shards::Token};
 
@@ -35,6 +37,7 @@ impl Readiness {
         if let Some(entry) = entry.filter(|entry| Some(entry.generation) == self.generation) {
             entry.is_started = true;
             table.failures.remove(&self.shard);
+            table.update_starting(&self.shard);
         }
     }
 
@@ -175,14 +178,18 @@ impl Serving {
         self.table.read().lease_until.map(LeaseInstant::to_timer)
     }
 
+    /// Returns the state of the lease, with the cause if it is lost.
+    pub fn lease(&self) -> Lease {
+        self.table.read().lease()
+    }
+
     /// Applies the core's lease and its latest actions. The core counts time from `started`.
     /// With `swaps`, the new shards of a resize can be claimed at once if the old ones could.
     ///
     /// Returns the revoked holds that each action must wait for.
     pub(super) fn update(&self, core: &Core, started: LeaseInstant, actions: &[Action], swaps: bool) -> Vec<Holds> {
         let mut table = self.table.write();
-        table.lease_until = core.lease_until().map(|until| started + until);
-        table.is_confirmed = core.is_confirmed();
+        table.update_lease(core, started);
         let revoked = actions.iter().map(|action| table.apply(core, action, swaps));
         revoked.inspect(Holds::revoke).collect()
     }
@@ -227,9 +234,10 @@ impl Serving {
         table.shards.values_mut().for_each(|entry| entry.has_affinity = false);
     }
 
-    /// Adds the recorded load and the failures to a heartbeat.
+    /// Adds the recorded load, the obstacles and the failures to a heartbeat.
     pub(super) fn fill_heartbeat(&self, request: &mut HeartbeatRequest, core: &Core) {
         self.table.read().fill_load(request, core);
+        request.obstacles = self.with_obstacles(|obstacles| obstacles.report(Instant::now()));
         request.failures = self.table.write().failures.report(|shard| core.numbers_of(shard));
     }
 }

@@ -8,6 +8,7 @@ mod hand_over;
 mod holds;
 mod member;
 mod meter;
+mod obstacles;
 mod python;
 mod range_loads;
 mod range_story;

@@ -6,7 +6,7 @@ use std::{
     collections::{HashMap, HashSet},
     path::PathBuf,
     sync::{
-        Arc, Mutex, PoisonError, Weak,
+        Arc, Mutex, OnceLock, PoisonError, Weak,
         atomic::{AtomicU64, Ordering::Relaxed},
     },
     time::Duration,
@@ -118,12 +118,18 @@ impl Clients for MeshClients {
     async fn join(&self, number: usize) -> Result<Self::Member> {
         let counters = Arc::new(Counters::default());
         let beats = Arc::clone(&counters);
+        let serving = Arc::new(OnceLock::<Serving>::new());
+        let requests = Arc::clone(&serving);
         let mut join = Peer::join(&self.service, format!("127.0.0.1:{}", 10_000 + number))
             .client(self.client()?)
             .name(member_name(&self.service, number))
             .timeout(PATIENCE)
             .reports(move || {
                 beats.heartbeats.fetch_add(1, Relaxed);
+                // The counts of a real service rise with every heartbeat, and the leader sums them.
+                if let Some(requests) = requests.get() {
+                    requests.count_request(Duration::from_millis(2), false);
+                }
                 Report::default()
             });
         if let Some(lease) = self.lease {
@@ -134,6 +140,7 @@ impl Clients for MeshClients {
             None => join.without_exit_proof(),
         };
         let member = join.await.map_err(call_error("joining"))?;
+        serving.set(member.serving()).ok();
         let mut sampled = self.sampled.lock().unwrap_or_else(PoisonError::into_inner);
         sampled.push(SampledMember {
             serving: member.serving(),

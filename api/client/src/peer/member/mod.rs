@@ -8,7 +8,16 @@ pub(super) mod registrar;
 mod simulated;
 mod supervisor;
 
-use std::{collections::BTreeMap, fmt, fs::File, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeMap,
+    fmt,
+    fs::File,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use tokio::{sync::watch, time::timeout};
 
@@ -32,9 +41,21 @@ pub struct Member {
     service: Arc<str>,
     serving: Serving,
     contact: watch::Receiver<Contact>,
+    /// Dropped before `stop`.
+    failure_flag: Arc<FailureFlag>,
     stop: watch::Sender<bool>,
     outcome: watch::Receiver<Option<Result<()>>>,
     holder: Option<Arc<Holder>>,
+}
+
+/// True if the program has failed. A panic that drops the last [`Member`] sets it.
+#[derive(Default)]
+struct FailureFlag(Arc<AtomicBool>);
+
+impl Drop for FailureFlag {
+    fn drop(&mut self) {
+        self.0.fetch_or(std::thread::panicking(), Ordering::Release);
+    }
 }
 
 impl Member {
@@ -169,11 +190,17 @@ impl Member {
         self.wait().await
     }
 
+    /// Makes the mesh record a later [`Member::stop`] as a crash, so that the service does not seem stopped on purpose.
+    pub fn mark_failed(&self) {
+        self.failure_flag.0.store(true, Ordering::Release);
+    }
+
     /// Reports a crash, so that the shards move at once and without a hand-over. The peer then stops in the background.
     ///
     /// **All work on the shards must have ended**, for example because the subprocess that did it has exited.
     /// Without an exit proof, this only begins [`Member::stop`].
     pub async fn abort(&self) {
+        self.mark_failed();
         self.serving.close();
         if let Some(holder) = &self.holder {
             holder.report_own_crash().await;

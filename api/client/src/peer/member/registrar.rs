@@ -17,14 +17,16 @@ use crate::{
 /// The time limit of `LeavePeer`. If the call fails, the name is free once the lease has expired.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
 
+/// Calls `LeavePeer`. With true, the mesh records a crash instead of a clean stop.
+pub(in crate::peer) type Leave = Box<dyn FnOnce(bool) -> BoxFuture<'static, Result<()>> + Send>;
+
 /// The result of a successful join.
 pub(in crate::peer) struct Admission {
     pub(in crate::peer) id: String,
     pub(in crate::peer) secret: SecretString,
     /// Authenticates with the peer's own secret.
     pub(in crate::peer) wire: Arc<dyn Wire>,
-    /// Calls `LeavePeer` if it is awaited.
-    pub(in crate::peer) leave: BoxFuture<'static, Result<()>>,
+    pub(in crate::peer) leave: Leave,
 }
 
 /// Joins peers with the shared credential of their service.
@@ -56,9 +58,12 @@ impl Registrar for Client {
                 id: id.clone(),
                 ..LeavePeerRequest::default()
             };
-            let leave = Box::pin(async move {
-                let left = client.call::<methods::LeavePeer>(request, with_timeout(LEAVE_TIMEOUT));
-                left.await.map(drop)
+            let leave: Leave = Box::new(move |crashed| {
+                Box::pin(async move {
+                    let request = LeavePeerRequest { crashed, ..request };
+                    let left = client.call::<methods::LeavePeer>(request, with_timeout(LEAVE_TIMEOUT));
+                    left.await.map(drop)
+                })
             });
             Ok(Admission {
                 id,
@@ -83,10 +88,12 @@ impl Registrar for ProvingRegistrar {
             let admission = Registrar::join(&self.client, request, within).await?;
             self.holder.hold(&admission.id, admission.secret.expose_secret());
             let (leave, holder) = (admission.leave, Arc::clone(&self.holder));
-            let leave = Box::pin(async move {
-                let left = leave.await;
-                holder.release();
-                left
+            let leave: Leave = Box::new(move |crashed| {
+                Box::pin(async move {
+                    let left = leave(crashed).await;
+                    holder.release();
+                    left
+                })
             });
             Ok(Admission { leave, ..admission })
         })

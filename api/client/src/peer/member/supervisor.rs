@@ -1,8 +1,14 @@
 //! The task of a `Member`: it joins, runs the peer, joins again after a refusal, and leaves.
 
-use std::{pin::pin, sync::Arc, time::Duration};
+use std::{
+    pin::pin,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
-use futures::future::BoxFuture;
 use proto::v1::JoinPeerRequest;
 use statemachine_rules::backoff::Backoff;
 use tokio::{
@@ -12,7 +18,7 @@ use tokio::{
 
 use super::{
     isolated::IsolatedDuty,
-    registrar::{Admission, Registrar},
+    registrar::{Admission, Leave, Registrar},
 };
 use crate::{
     Error, Result, duration,
@@ -42,6 +48,8 @@ pub(super) struct Supervisor {
     pub(super) stop: watch::Receiver<bool>,
     /// The error that ends the peer without a hand-over.
     pub(super) failure: watch::Sender<Option<Error>>,
+    /// True if the program stops because it has failed.
+    pub(super) has_failed: Arc<AtomicBool>,
     /// Sends the peer's name or the error to the caller of the join; `None` once the join has returned.
     pub(super) pending_join: Option<oneshot::Sender<Result<String>>>,
 }
@@ -50,9 +58,10 @@ impl Supervisor {
     pub(super) async fn run(mut self) -> Result<()> {
         let mut leave = None;
         let result = self.run_membership(&mut leave).await;
+        let has_failed = self.has_failed.load(Ordering::Acquire) || (result.is_err() && self.pending_join.is_none());
         // An invalid secret means that an earlier attempt succeeded, or that the mesh has dropped the peer.
         if let Some(leave) = leave
-            && let Err(error) = leave.await
+            && let Err(error) = leave(has_failed).await
             && error.code() != "unauthenticated"
         {
             tracing::warn!(peer = self.request.id, %error, "cannot leave: the name stays taken until the lease expires");
@@ -70,7 +79,7 @@ impl Supervisor {
     }
 
     /// Runs until the peer stops or fails. Sets `leave` only while it is safe to free the name.
-    async fn run_membership(&mut self, leave: &mut Option<BoxFuture<'static, Result<()>>>) -> Result<()> {
+    async fn run_membership(&mut self, leave: &mut Option<Leave>) -> Result<()> {
         let deadline = Instant::now() + self.timeout;
         let contact = self.contact.clone();
         while let Some(admission) = self.register(deadline).await? {

@@ -5,8 +5,8 @@ use std::{collections::BTreeMap, time::Duration};
 use proto::v1::HeartbeatRequest;
 use tokio::time::Instant;
 
-use super::outcomes::Outcomes;
-use crate::peer::ShardKey;
+use super::{counts::Counts, outcomes::Outcomes};
+use crate::peer::{ShardKey, obstacles::Obstacles};
 
 /// The leader rejects a heartbeat with more telemetry figures.
 const TELEMETRY_MAX: usize = 32;
@@ -26,6 +26,15 @@ impl Account {
     }
 }
 
+/// The end of a request's wait for its response.
+#[derive(Clone, Copy)]
+pub(in crate::peer) enum Ending {
+    Answered { has_failed: bool },
+    Abandoned,
+    Dropped,
+    Excused,
+}
+
 /// The open work, by serial number.
 #[derive(Default)]
 pub(in crate::peer) struct Ledger {
@@ -34,6 +43,9 @@ pub(in crate::peer) struct Ledger {
     streams: BTreeMap<u64, Account>,
     streams_counted_until: Option<Instant>,
     outcomes: Outcomes,
+    pub counts: Counts,
+    /// True once the program has recorded a response. A program that records none drops its successes too.
+    has_answers: bool,
 }
 
 impl Ledger {
@@ -44,11 +56,39 @@ impl Ledger {
         self.begun
     }
 
-    /// Ends a request's wait. `has_failed` is `None` if it got no response.
-    pub fn end_wait(&mut self, serial: u64, account: &Account, has_failed: Option<bool>, now: Instant) {
-        let waiting = self.waiting.remove(&serial);
-        let latency = waiting.map_or(Duration::ZERO, |(_, began)| now - began);
-        self.outcomes.add(account.hash_or_number(), latency, has_failed);
+    pub fn end_wait(
+        &mut self,
+        serial: u64,
+        account: &Account,
+        ending: Ending,
+        now: Instant,
+        obstacles: &mut Obstacles,
+    ) {
+        let began = self.waiting.remove(&serial).map(|(_, began)| began);
+        let (key, latency) = (account.hash_or_number(), began.map(|began| now - began));
+        let (answer, is_abandoned) = match ending {
+            Ending::Answered { has_failed } => (Some(has_failed), false),
+            Ending::Abandoned => (None, true),
+            Ending::Dropped => (None, self.has_answers),
+            Ending::Excused => (None, false),
+        };
+        self.has_answers |= answer.is_some();
+        self.outcomes.add(key, latency.unwrap_or_default(), answer);
+        let is_timeout = is_abandoned && self.counts.is_timeout(latency.unwrap_or_default());
+        let Some(has_failed) = answer.or(is_timeout.then_some(true)) else {
+            return self.counts.add(None, false);
+        };
+        self.counts.add(latency, has_failed);
+        if has_failed {
+            let detail = if is_timeout {
+                "clients give up before the service responds"
+            } else {
+                "the service fails every request"
+            };
+            obstacles.on_request_failed(&account.shard, key, began.unwrap_or(now), now, detail);
+        } else {
+            obstacles.on_request_served(&account.shard, now);
+        }
     }
 
     pub fn open_stream(&mut self, serial: u64, account: Account) {
@@ -68,8 +108,9 @@ impl Ledger {
         (self.streams.values().cloned().collect(), seconds)
     }
 
-    /// Adds the telemetry that the program has not set itself, once it has begun any work.
+    /// Adds the counts. Once the program has begun any work, it also adds the telemetry that the program has not set.
     pub fn fill(&mut self, request: &mut HeartbeatRequest, now: Instant) {
+        request.requests = self.counts.report(now);
         if self.begun == 0 {
             return;
         }

@@ -9,8 +9,8 @@ use futures::{
     FutureExt as _,
     future::{join, join_all},
 };
-use proto::v1::{AcknowledgeMoveRequest, shard_failure::Call};
-use tokio::time::timeout;
+use proto::v1::{AcknowledgeMoveRequest, obstacle::Kind, shard_failure::Call};
+use tokio::time::{Instant, timeout};
 
 use super::PeerTask;
 use crate::{
@@ -20,6 +20,7 @@ use crate::{
         callbacks::Released,
         claim::Holds,
         event::{Acknowledgement, Action, Event},
+        obstacles::Subject,
     },
     shards::Token,
 };
@@ -94,14 +95,41 @@ impl PeerTask {
             })
         };
         let serving = self.peer.serving.clone();
+        let delayed = self.begin_stop_obstacles(&shard, reason);
         self.spawn(async move {
-            let Err(why) = stopped.await else {
+            let stopped = stopped.await;
+            for subject in delayed {
+                serving.with_obstacles(|obstacles| obstacles.end(&subject, Instant::now()));
+            }
+            let Err(why) = stopped else {
                 return Event::Stopped { shard: shard.key };
             };
             tracing::error!(%shard, why, "cannot stop the shard: work on it may still be running");
             serving.record_failure(&shard, Call::Stop, &why);
             Event::StopFailed { shard: shard.key }
         });
+    }
+
+    /// Reports a stop as an obstacle of the shards that have its keys now, and returns their subjects.
+    fn begin_stop_obstacles(&self, shard: &Shard, reason: StopReason) -> Vec<Subject> {
+        let kind = match reason {
+            StopReason::Lost => return Vec::new(),
+            StopReason::Moving | StopReason::Leaving => Kind::Holding,
+            StopReason::Lease | StopReason::Token | StopReason::Epoch | StopReason::Resized => Kind::Starting,
+        };
+        let begin = |number| {
+            let mut key = shard.key.clone();
+            key.shard = number;
+            let (subject, detail) = (
+                Subject::Shard(kind, key),
+                "a request or the shard's stop is still running",
+            );
+            self.peer
+                .serving
+                .with_obstacles(|obstacles| obstacles.begin(subject.clone(), Instant::now(), detail));
+            subject
+        };
+        self.core.numbers_of(shard).into_iter().map(begin).collect()
     }
 
     fn resize(&self, old: Vec<(Shard, Token)>, new: Vec<(Shard, Token)>, holds: Holds) {

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use futures::FutureExt as _;
-use proto::v1::shard_failure::Call;
+use proto::v1::{obstacle::Kind, shard_failure::Call};
 use tokio::{
     task::{AbortHandle, JoinSet},
     time::Instant,
 };
 
 use super::PeerTask;
-use crate::peer::{DrainGuard, Shard, ShardKey, event::Event};
+use crate::peer::{Blocker, DrainGuard, Serving, Shard, ShardKey, StopReason, event::Event, obstacles::Subject};
 
 #[derive(Default)]
 pub(super) struct Drains {
@@ -37,6 +37,17 @@ impl PeerTask {
             if !waits {
                 task.abort();
                 self.peer.serving.forget_failed_stop(key);
+                let [draining, holding] = subjects(key);
+                self.peer.serving.with_obstacles(|obstacles| {
+                    obstacles.end(&draining, Instant::now());
+                    // These stops go on holding requests.
+                    if !matches!(
+                        self.core.stopping(key),
+                        Some((_, StopReason::Moving | StopReason::Leaving))
+                    ) {
+                        obstacles.end(&holding, Instant::now());
+                    }
+                });
             }
             waits
         });
@@ -46,10 +57,34 @@ impl PeerTask {
             };
             let begun = deferral.begun;
             self.drains.moves.entry((key.clone(), begun)).or_insert_with(|| {
+                begin_draining(&self.peer.serving, key);
                 let (drained, shard) = (drain.before_move(shard), shard.clone());
                 self.drains
                     .tasks
                     .spawn(drained.map(move |result| DrainOutcome::Move(shard, begun, result)))
+            });
+        }
+    }
+
+    /// Asks the program for the work that delays each move.
+    pub(super) fn update_blockers(&self) {
+        let Some(drain) = &self.peer.drain else { return };
+        let (serving, now) = (&self.peer.serving, Instant::now());
+        for key in serving.with_obstacles(|obstacles| obstacles.blocked_shards()) {
+            let blocker = self.core.working_shard(&key).and_then(|shard| drain.blocker(shard));
+            let Some(Blocker { detail, holding_since }) = blocker else {
+                continue;
+            };
+            let [draining, holding] = subjects(&key);
+            serving.with_obstacles(|obstacles| {
+                let (over, current) = match holding_since {
+                    _ if self.core.stopping(&key).is_some() => return obstacles.describe(&holding, &detail),
+                    Some(_) => (draining, holding),
+                    None => (holding, draining),
+                };
+                obstacles.end(&over, holding_since.unwrap_or(now));
+                obstacles.describe(&current, &detail);
+                obstacles.begin(current, holding_since.unwrap_or(now), &detail);
             });
         }
     }
@@ -67,7 +102,12 @@ impl PeerTask {
     pub(super) fn end_hand_over(&mut self) {
         let is_first = !std::mem::replace(&mut self.drains.is_final, true);
         match &self.peer.drain {
-            Some(drain) if is_first => drop(self.drains.tasks.spawn(drain.before_leave().map(DrainOutcome::Leave))),
+            Some(drain) if is_first => {
+                for key in self.core.serving().keys() {
+                    begin_draining(&self.peer.serving, key);
+                }
+                self.drains.tasks.spawn(drain.before_leave().map(DrainOutcome::Leave));
+            }
             Some(_) => {}
             None => self.handle_event(Event::Leave),
         }
@@ -87,4 +127,13 @@ impl PeerTask {
             DrainOutcome::Leave(_guard) => self.handle_event(Event::Leave),
         }
     }
+}
+
+fn subjects(shard: &ShardKey) -> [Subject; 2] {
+    [Kind::Draining, Kind::Holding].map(|kind| Subject::Shard(kind, shard.clone()))
+}
+
+fn begin_draining(serving: &Serving, shard: &ShardKey) {
+    let [draining, _] = subjects(shard);
+    serving.with_obstacles(|obstacles| obstacles.begin(draining, Instant::now(), "a request is still running"));
 }

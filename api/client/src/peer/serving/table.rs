@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use parking_lot::Mutex;
-use proto::v1::HeartbeatRequest;
+use proto::v1::{HeartbeatRequest, obstacle::Kind};
 use statemachine_rules::{is_planted, range::HashRange};
 use tokio::{sync::watch, time::Instant};
 
@@ -19,6 +19,7 @@ use crate::{
             Meters,
             ledger::{Account, Ledger},
         },
+        obstacles::{Obstacles, Subject},
         range_map::RangeMap,
     },
     shards::Token,
@@ -29,6 +30,9 @@ pub(super) struct Table {
     pub(super) lease_until: Option<LeaseInstant>,
     /// [`Core::is_confirmed`] at the last event. The lease may have expired since.
     pub(super) is_confirmed: bool,
+    pub(super) is_leaving: bool,
+    /// The reason why the last heartbeat brought no lease.
+    pub(super) renewal_failure: Option<String>,
     /// True once the peer grants no claims any more, whatever the core says.
     pub(super) is_closed: bool,
     pub(super) shards: BTreeMap<ShardKey, Entry>,
@@ -37,6 +41,8 @@ pub(super) struct Table {
     generations: u64,
     pub(super) meters: Meters,
     pub(super) ledger: Mutex<Ledger>,
+    /// Locked after `ledger`.
+    pub(super) obstacles: Mutex<Obstacles>,
     pub(super) failures: Failures,
 }
 
@@ -47,6 +53,8 @@ pub(super) struct Entry {
     pub(super) has_affinity: bool,
     /// False while the program is still starting, resizing or beginning to follow the shard.
     pub(super) is_started: bool,
+    /// True while the program reports that the start goes on after its callback.
+    pub(super) is_warming_up: bool,
     pub(super) generation: u64,
     /// Has one receiver per [`Hold`].
     holds: watch::Sender<()>,
@@ -146,6 +154,18 @@ impl Table {
         self.ledger.lock().fill(request, now);
     }
 
+    /// Reports an owned shard as starting until it is ready.
+    pub(super) fn update_starting(&mut self, shard: &ShardKey) {
+        let Some(entry) = self.shards.get(shard).filter(|entry| !entry.is_reader()) else {
+            return;
+        };
+        let (obstacles, starting) = (self.obstacles.get_mut(), Subject::Shard(Kind::Starting, shard.clone()));
+        match entry.is_started && !entry.is_warming_up {
+            true => obstacles.end(&starting, Instant::now()),
+            false => obstacles.begin(starting, Instant::now(), ""),
+        }
+    }
+
     /// Applies an action of the core. Returns the holds that its callback must wait for.
     pub(super) fn apply(&mut self, core: &Core, action: &Action, swaps: bool) -> Holds {
         match action {
@@ -203,6 +223,7 @@ impl Table {
             token,
             has_affinity: core.is_affinity_shard(&shard.key),
             is_started,
+            is_warming_up: false,
             generation: self.generations,
             holds: watch::Sender::new(()),
             inherited,
@@ -210,6 +231,7 @@ impl Table {
         self.meters.start(shard, entry.is_reader(), Instant::now());
         self.by_hash.insert(shard.hashes(), shard.key.clone());
         self.shards.insert(shard.key.clone(), entry);
+        self.update_starting(&shard.key);
     }
 
     /// Removes a shard, and returns the holds on it.
@@ -218,6 +240,10 @@ impl Table {
         if let Some(entry) = self.shards.remove(shard) {
             self.by_hash.remove_if(entry.shard.hashes(), |key| key == shard);
             self.meters.stop(shard);
+            for kind in [Kind::Starting, Kind::Failing, Kind::Draining] {
+                let subject = Subject::Shard(kind, shard.clone());
+                self.obstacles.get_mut().end(&subject, Instant::now());
+            }
             holds.extend(entry.inherited);
             holds.add(entry.holds);
         }

@@ -6,11 +6,12 @@ use parking_lot::RwLock;
 use tokio::time::Instant;
 
 use super::table::Table;
-use crate::peer::meter::ledger::Account;
+use crate::peer::meter::ledger::{Account, Ending};
 
 /// One request, from [`Member::begin`](crate::peer::Member::begin) until it is dropped.
 ///
 /// Heartbeats report the errors, latency and backlog of all such requests.
+/// In a program that calls [`Work::answered`], dropping an unanswered one means [`Work::abandoned`].
 #[must_use = "the request ends when this is dropped"]
 pub struct Work {
     table: Arc<RwLock<Table>>,
@@ -34,9 +35,21 @@ impl Work {
         }
     }
 
-    /// Records that the response begins. `has_failed` means a fault of the service. Only the first call counts.
+    /// Records that the response begins. `has_failed` means a fault of the service. Only the first outcome counts.
     pub fn answered(&mut self, has_failed: bool) {
-        self.end_wait(Some(has_failed));
+        self.end_wait(Ending::Answered { has_failed });
+    }
+
+    /// Records that the client has given up before the response.
+    ///
+    /// That is a failure if it waited for over 0.5 s, and for longer than any recent success took. A stream's end is none.
+    pub fn abandoned(&mut self) {
+        self.end_wait(Ending::Abandoned);
+    }
+
+    /// Records that the client is the reason for the missing response, as after a broken upload.
+    pub fn excuse(&mut self) {
+        self.end_wait(Ending::Excused);
     }
 
     /// Makes the request cost 1 per second while it is open. If it is still unanswered, its wait is no latency.
@@ -53,18 +66,18 @@ impl Work {
         move || table.read().charge(&account, 1)
     }
 
-    fn end_wait(&mut self, has_failed: Option<bool>) {
+    fn end_wait(&mut self, ending: Ending) {
         if !mem::replace(&mut self.is_answered, true) {
             let (now, table) = (Instant::now(), self.table.read());
             let mut ledger = table.ledger.lock();
-            ledger.end_wait(self.serial, &self.account, has_failed, now);
+            ledger.end_wait(self.serial, &self.account, ending, now, &mut table.obstacles.lock());
         }
     }
 }
 
 impl Drop for Work {
     fn drop(&mut self) {
-        self.end_wait(None);
+        self.end_wait(Ending::Dropped);
         if self.is_stream {
             self.table.read().ledger.lock().close_stream(self.serial);
         }

@@ -40,6 +40,7 @@ pub(super) struct State {
     pub(super) hung_start: Option<mpsc::Sender<()>>,
 
     pub(super) joins: Vec<JoinPeerRequest>,
+    pub(super) has_crashed: bool,
     pub(super) heartbeats: usize,
     pub(super) last_heartbeat: HeartbeatRequest,
     /// The failures in the last heartbeat.
@@ -121,9 +122,10 @@ impl Registrar for FakeMesh {
             id: "a".to_owned(),
             secret: "".into(),
             wire: Arc::new(self.clone()),
-            leave: Box::pin(async move {
+            leave: Box::new(move |crashed| {
+                mesh.state().has_crashed = crashed;
                 mesh.state().log.push("leave".to_owned());
-                result(mesh.state().leave_error)
+                Box::pin(ready(result(mesh.state().leave_error)))
             }),
         };
         Box::pin(async move {

@@ -333,6 +333,7 @@ async fn start_that_panics_ends_a_member_that_asks_for_it() {
     let mut log = mesh.log_after(0).await;
     log[1..3].sort();
     assert_eq!(log, ["start 1", "stop 0", "stop 1", "leave", "failed internal"]);
+    assert!(mesh.state().has_crashed);
     assert!(member.shards().is_empty());
 }
 

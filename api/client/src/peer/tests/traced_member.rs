@@ -130,9 +130,9 @@ impl Registrar for Script {
             return pending().boxed();
         }
         let script = self.clone();
-        let leave = Box::pin(async move {
+        let leave = Box::new(move |_: bool| -> BoxFuture<'static, Result<()>> {
             script.log("leave".to_owned());
-            Ok(())
+            Box::pin(async { Ok(()) })
         });
         let (id, wire) = ("a".to_owned(), Arc::new(self.clone()));
         Box::pin(async {

@@ -1,0 +1,61 @@
+//! The facts that a server adds to its peer's heartbeats.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::Serving;
+use crate::peer::{
+    ShardKey,
+    obstacles::{Obstacles, Subject},
+};
+
+impl Serving {
+    /// Counts a request that has no [`Work`](super::Work). It adds no load.
+    pub fn count_request(&self, latency: Duration, has_failed: bool) {
+        self.table.read().ledger.lock().counts.add(Some(latency), has_failed);
+    }
+
+    /// Counts a request that reached no owner as failed.
+    pub fn count_undelivered(&self) {
+        self.table.read().ledger.lock().counts.add(None, true);
+    }
+
+    /// Records a failed attempt to connect to another peer. `why` must contain no key.
+    ///
+    /// The mesh learns of failures that span a second. They end with [`Serving::report_reached`], or 10 s after the last.
+    pub fn report_unreachable(&self, peer: &str, why: &str) {
+        self.with_obstacles(|obstacles| obstacles.on_peer_unreachable(peer, why));
+    }
+
+    /// Records a response of another peer. It is cheap enough for every request.
+    pub fn report_reached(&self, peer: &str) {
+        self.with_obstacles(|obstacles| obstacles.on_peer_reached(peer));
+    }
+
+    /// Reports why no request can be served, or with `None` that requests are served again. No shard moves because of it.
+    pub fn report_down(&self, why: Option<&str>) {
+        self.with_obstacles(|obstacles| match why {
+            Some(why) => obstacles.begin(Subject::Service, Instant::now(), why),
+            None => obstacles.end(&Subject::Service, Instant::now()),
+        });
+    }
+
+    /// Reports whether a shard is still starting, although its start callback has returned. Its stop ends the report.
+    pub fn report_starting(&self, shard: &ShardKey, is_starting: bool) {
+        let mut table = self.table.write();
+        if let Some(entry) = table.shards.get_mut(shard) {
+            entry.is_warming_up = is_starting;
+            table.update_starting(shard);
+        }
+    }
+
+    /// Records why the last heartbeat brought no lease, or with `None` that it brought one.
+    pub(in crate::peer) fn set_renewal_failure(&self, failure: Option<String>) {
+        self.table.write().renewal_failure = failure;
+    }
+
+    pub(in crate::peer) fn with_obstacles<T>(&self, change: impl FnOnce(&mut Obstacles) -> T) -> T {
+        change(&mut self.table.read().obstacles.lock())
+    }
+}
