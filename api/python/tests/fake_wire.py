@@ -48,7 +48,7 @@ class FakeWire:
         self.joined_with_mark = b""
         self.heartbeats: list[v1.HeartbeatRequest] = []
         self.acks: list[tuple[int, int, bool]] = []
-        self.has_left = self.has_crashed = self.is_closed = False
+        self.has_left = self.has_failed = self.has_crashed = self.is_closed = False
         self._history: list[Update] = []
 
     def put(self, *shards: v1.Shard, removed: Sequence[int] = ()) -> None:
@@ -93,8 +93,8 @@ class FakeWire:
         self._check("acknowledge")
         self.acks.append((request.shard, request.step, request.failed))
 
-    async def leave(self, peer: str, timeout: float) -> None:
-        self.has_left = True
+    async def leave(self, peer: str, timeout: float, has_failed: bool) -> None:
+        self.has_left, self.has_failed = True, has_failed
 
     async def report_crash(self, peer: str, timeout: float) -> None:
         self.has_crashed = True

@@ -132,7 +132,7 @@ from devmesh import wait_for
 from fake_wire import ENDPOINT, FakeWire, owned
 
 class Wire(FakeWire):
-    async def leave(self, peer, timeout):
+    async def leave(self, peer, timeout, has_failed):
         print("left")
 
 wire = Wire(lease=3600)

@@ -86,7 +86,7 @@ class Script:
         step, token = v1.Shard.Move.Step.Name(request.step), Token(request.token.mesh_epoch, request.token.shard_epoch)
         await self._call(f"acknowledge {request.shard}", request.begun, step, token, str(request.failed).lower())
 
-    async def leave(self, peer: str, timeout: float) -> None:
+    async def leave(self, peer: str, timeout: float, has_failed: bool) -> None:
         self.calls.append("leave")
 
     report_crash = leave

@@ -19,6 +19,7 @@ from meshkit._member.drainer import Drainer
 from meshkit._member.failures import Failures
 from meshkit._member.invoker import Invoker
 from meshkit._member.model import StopReason
+from meshkit._member.obstacles import Subject
 from meshkit._member.options import Options
 from meshkit._member.ranges import RangeMap, Span
 from meshkit._member.tasks import Tasks
@@ -163,6 +164,8 @@ class Callbacks:
     def _want(self, order: Start, inherited: Releases) -> asyncio.Future[bool]:
         """Records the order to serve a shard. Returns a future that resolves once the order is withdrawn."""
         self._orders[order.shard] = order
+        if order.shard.key not in self._claims:
+            self._claims.obstacles.begin(Subject(v1.Obstacle.STARTING, order.shard.key))
         self._inherited[order.shard] = {future for future in inherited if not future.done()}
         self._standby_orders.pop(order.shard, None)
         unwanted = self._unwanted[order.shard] = asyncio.Future[bool]()
@@ -171,6 +174,8 @@ class Callbacks:
     def _withdraw(self, shard: Span, *, is_resized: bool = False) -> Releases:
         """Withdraws a shard's order, and refuses further claims."""
         del self._orders[shard]
+        for kind in (v1.Obstacle.STARTING, v1.Obstacle.FAILING):
+            self._claims.obstacles.end(Subject(kind, shard.key))
         self.failures.remove(shard)
         if unwanted := self._unwanted.pop(shard, None):
             unwanted.set_result(is_resized)
@@ -192,6 +197,7 @@ class Callbacks:
     def _publish(self, order: Start) -> None:
         if self._orders.get(order.shard) is order:
             self.failures.remove(order.shard)
+            self._claims.obstacles.end(Subject(v1.Obstacle.STARTING, order.shard.key))
             self._claims.add(order.shard, order.token, order.affinity)
 
     async def _start(self, order: Start, unwanted: asyncio.Future[bool]) -> None:

@@ -16,8 +16,10 @@ from meshkit import v1
 from meshkit._clock import Clock
 from meshkit._keys import key_hash
 from meshkit._member.actions import Start
+from meshkit._member.lease import LeaseMonitor
 from meshkit._member.meter import Counter, Meter
 from meshkit._member.model import Claim, ReadClaim, Shard, ShardKey
+from meshkit._member.obstacles import Obstacles
 from meshkit._member.ranges import RangeMap, Span
 from meshkit._member.work import Ledger
 from meshkit._token import Token
@@ -106,7 +108,9 @@ class ClaimTable:
         self._by_hash = RangeMap[Entry]()
         self._removed_while_held: set[Entry] = set()
         self._meter = Meter(clock)
-        self.ledger = Ledger(clock, self.record)
+        self.obstacles = Obstacles(clock)
+        self.lease = LeaseMonitor(clock, self.obstacles)
+        self.ledger = Ledger(clock, self.obstacles, self.record)
 
     def __contains__(self, key: ShardKey) -> bool:
         return key in self._entries

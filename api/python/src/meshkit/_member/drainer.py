@@ -3,14 +3,24 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping
-from typing import Protocol
+from collections.abc import Callable, Iterable, Iterator, Mapping
+from typing import NamedTuple, Protocol
 
 from meshkit._member.model import StopReason
 from meshkit._member.ranges import Span
 
 EndDeferral = Callable[[Span, bool], None]
 """With true, stops a deferred shard at once. With false, asks the leader to cancel its move."""
+
+
+class Blocker(NamedTuple):
+    """The work for which a shard's move waits."""
+
+    shard: Span
+    holds_requests: bool
+    age: float
+    detail: str
+    """It reaches the mesh, so it contains no key and no path."""
 
 
 class Drainer(Protocol):
@@ -23,6 +33,9 @@ class Drainer(Protocol):
 
     def on_withdrawn(self, shard: Span, reason: StopReason | None) -> asyncio.Future[None]:
         """Returns a future that resolves once the work on the shard's keys has ended. A reader has no `reason`."""
+
+    def blockers(self, served: Iterable[Span]) -> Iterator[Blocker]:
+        """Yields one for each of these shards that is being drained."""
 
     def on_stopping(self) -> None:
         """Starts the time limit of the peer's stop."""

@@ -38,6 +38,8 @@ class Runner:
         self._request = options.join_request()
         self.peer = ""
         self.error: MeshError | None = None
+        self.has_failed = False
+        """True if the peer leaves because of a failure, even after a hand-over."""
         self.task: asyncio.Task[None] | None = None
         callbacks = Callbacks(invoker, claims, options, self._fail)
         self.shared = SharedState(wire, claims, callbacks, self._fail)
@@ -97,6 +99,7 @@ class Runner:
             _log.error("internal error in the member", exc_info=error)
             error = MeshError("internal", f"internal error in the member: {error!r}")
         self.error = self.error or error
+        self.has_failed |= self._has_joined
         self.stop()
 
     async def _until(self, condition: Callable[[], object], deadline: float = math.inf) -> bool:
@@ -234,9 +237,11 @@ class Runner:
                 len(callbacks.unstopped),
             )
         elif self.peer:
-            leave = self.shared.wire.report_crash if self._has_crashed else self.shared.wire.leave
             try:
-                await leave(self.peer, _FAREWELL_S)
+                if self._has_crashed:
+                    await self.shared.wire.report_crash(self.peer, _FAREWELL_S)
+                else:
+                    await self.shared.wire.leave(self.peer, _FAREWELL_S, self.has_failed)
             except MeshError as error:
                 # The secret ends with the first attempt that arrives, or has ended before.
                 if error.code not in ("unauthenticated", "not_found"):

@@ -6,7 +6,7 @@ import asyncio
 import contextlib
 import logging
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from dataclasses import dataclass, field
 
 from google.protobuf.duration_pb2 import Duration
@@ -30,6 +30,7 @@ from meshkit._member.callbacks import Callbacks
 from meshkit._member.claims import ClaimTable
 from meshkit._member.core import Core, Phase
 from meshkit._member.model import Report, StopReason
+from meshkit._member.obstacles import Subject
 from meshkit._member.ranges import Span
 from meshkit._member.tasks import Tasks
 from meshkit._member.view import STOPPING, Position
@@ -63,6 +64,9 @@ class Session:
         self.has_hand_over_ended = False
         # The deferred moves that heartbeats report as failed stops.
         self._refused_moves: dict[Span, int] = {}
+        self._obstacles, self._lease = shared.claims.obstacles, shared.claims.lease
+        # The obstacles that the drainer named for the last heartbeat.
+        self._blocked: set[Subject] = set()
         self._peer = peer
         self._shared = shared
         self._began = shared.claims.clock()
@@ -86,6 +90,7 @@ class Session:
         finally:
             self._shared.callbacks.release_all(StopReason.LEAVING)
             self._announce_deferred({})
+            self._update_blockers(())
             if self._timer:
                 self._timer.cancel()
             await self._tasks.cancel()
@@ -109,7 +114,7 @@ class Session:
     def _settle(self) -> None:
         if self._refusal.done():
             return
-        core, before = self.core, self.core.shards.gate
+        core = self.core
         # A preparation may take long, so a change of following does not queue behind it.
         for action in sorted(core.settle(self._now()), key=lambda action: isinstance(action, Prepare)):
             self._execute(action)
@@ -117,8 +122,7 @@ class Session:
         gate = core.shards.gate
         until = core.lease_until() if gate.is_open else None
         self._shared.claims.confirmed_until = -math.inf if until is None else self._began + until / 1000
-        if before.lease_valid and not gate.lease_valid and not gate.leaving:
-            _log.warning("peer %s lost its lease: exclusive shards stop until it is renewed", self._peer)
+        self._lease.update(self._peer, gate, self._shared.claims.confirmed_until)
         if self._timer:
             self._timer.cancel()
         if (wake_at := core.wake_at()) is not None:
@@ -131,6 +135,15 @@ class Session:
                 del self._refused_moves[shard]
                 self._shared.callbacks.failures.remove(shard)
             self._drainer.on_deferred(moves, self._end_deferral)
+
+    def _update_blockers(self, served: Iterable[Span]) -> None:
+        before, self._blocked = self._blocked, set()
+        for blocker in self._drainer.blockers(served) if self._drainer else ():
+            kind = v1.Obstacle.HOLDING if blocker.holds_requests else v1.Obstacle.DRAINING
+            self._blocked.add(subject := Subject(kind, blocker.shard.key))
+            self._obstacles.begin(subject, blocker.detail, self._shared.claims.clock() - blocker.age)
+        for subject in before - self._blocked:
+            self._obstacles.end(subject)
 
     def _end_deferral(self, shard: Span, is_drained: bool) -> None:
         if is_drained:
@@ -158,7 +171,7 @@ class Session:
             case Start():
                 callbacks.start(action)
             case Stop():
-                callbacks.stop(action.shard, action.reason, lambda completed: self._stopped(action, completed))
+                self._stop(action)
             case Resize():
                 callbacks.resize(action)
             case Standby():
@@ -170,9 +183,23 @@ class Session:
         self.core.shards.on_prepared(action.shard.key, action.move, ready)
         self._settle()
 
-    def _stopped(self, action: Stop, completed: bool) -> None:
-        self.core.shards.on_stopped(action.shard.key, completed)
-        self._settle()
+    def _stop(self, action: Stop) -> None:
+        """A stop is an obstacle of the shards that have its keys now."""
+        is_leaving = action.reason in (StopReason.MOVING, StopReason.LEAVING)
+        kind = v1.Obstacle.HOLDING if is_leaving else v1.Obstacle.STARTING
+        successors = [] if action.reason is StopReason.LOST else self.core.shards.successors(action.shard)
+        delayed = [Subject(kind, shard.key) for shard in successors]
+
+        def stopped(completed: bool) -> None:
+            for subject in delayed:
+                self._obstacles.end(subject)
+            self.core.shards.on_stopped(action.shard.key, completed)
+            self._settle()
+
+        self._shared.callbacks.stop(action.shard, action.reason, stopped)
+        for subject in delayed:
+            self._blocked.discard(subject)
+            self._obstacles.begin(subject, "a request or the shard's stop is still running")
 
     async def _watch(self, action: RestartWatch) -> None:
         async with contextlib.aclosing(self._shared.wire.watch(self._peer, action.mesh, action.epoch)) as feed:
@@ -202,6 +229,7 @@ class Session:
 
     async def _heartbeat(self, action: Heartbeat) -> None:
         core, report = self.core, self._shared.report
+        self._update_blockers(start.shard for start in core.shards.serving.values())
         request = v1.HeartbeatRequest(
             id=self._peer,
             condition=core.condition() or (v1.Presence.BUSY if report.busy else v1.Presence.READY),
@@ -211,6 +239,7 @@ class Session:
             seen_revision=action.seen_revision,
             history_mark=self._shared.history_mark,
             failures=self._shared.callbacks.failures.report(core.shards.successors),
+            obstacles=self._obstacles.report(),
         )
         self._shared.claims.fill_load(request, core.shards.shard_epoch)
         handing_over = request.condition == v1.Presence.HANDING_OVER
@@ -221,6 +250,8 @@ class Session:
             self._heartbeat_failed(error, handing_over)
             return
         self._has_response = True
+        self._obstacles.on_delivered(self._began + sent / 1000)
+        self._lease.renewal_failure = "" if _milliseconds(response.lease) > 0 else "the leader grants no lease"
         self._shared.history_mark = response.history_mark or self._shared.history_mark
         self._log_success("heartbeat")
         if response.unchanged_until:
@@ -238,7 +269,9 @@ class Session:
         self._settle()
 
     def _heartbeat_failed(self, error: MeshError, handing_over: bool) -> None:
+        self._lease.renewal_failure = f"heartbeats to the control plane fail ({error.code})"
         if error.code in _REFUSALS:
+            self._lease.renewal_failure = f"the control plane refuses the peer ({error.code})"
             self.core.on_heartbeat_refused(self._now())
         elif handing_over and error.code == "invalid_argument":
             _log.warning("peer %s stops without a hand-over: %s", self._peer, error)

@@ -38,8 +38,8 @@ class Wire(Protocol):
 
     async def acknowledge(self, request: v1.AcknowledgeMoveRequest) -> None: ...
 
-    async def leave(self, peer: str, timeout: float) -> None:
-        """Call it only after all work on the peer's shards has ended."""
+    async def leave(self, peer: str, timeout: float, has_failed: bool) -> None:
+        """Call it only after all work on the peer's shards has ended. With `has_failed`, the mesh records a crash."""
 
     async def report_crash(self, peer: str, timeout: float) -> None:
         """Replaces `leave` after an uncaught exception, so that the crash brake and the restart wait apply."""
@@ -97,9 +97,9 @@ class ClientWire:
     async def acknowledge(self, request: v1.AcknowledgeMoveRequest) -> None:
         await self._as_peer.acknowledge_move(request, timeout=_ACK_TIMEOUT_S)
 
-    async def leave(self, peer: str, timeout: float) -> None:
+    async def leave(self, peer: str, timeout: float, has_failed: bool) -> None:
         try:
-            await self._as_peer.leave_peer(v1.LeavePeerRequest(id=peer), timeout=timeout)
+            await self._as_peer.leave_peer(v1.LeavePeerRequest(id=peer, crashed=has_failed), timeout=timeout)
         finally:
             if self._proof:
                 self._proof.release()

@@ -8,7 +8,9 @@ from typing import NamedTuple
 
 from meshkit import v1
 from meshkit._clock import Clock
+from meshkit._member.counts import Counts
 from meshkit._member.model import TELEMETRY_MAX, ShardKey
+from meshkit._member.obstacles import Obstacles
 from meshkit._member.outcomes import Outcomes
 
 
@@ -24,17 +26,25 @@ class Account(NamedTuple):
 class Ledger:
     """A peer's unanswered requests and open streams. Only the event loop may use it."""
 
-    def __init__(self, clock: Clock, record: Callable[[ShardKey, float, int | None, bool], None]) -> None:
+    def __init__(
+        self, clock: Clock, obstacles: Obstacles, record: Callable[[ShardKey, float, int | None, bool], None]
+    ) -> None:
         self.clock = clock
         self.record = record
+        self.obstacles = obstacles
+        self.counts = Counts(clock())
         self.is_used = False
+        # A program that records no response ends its successes without one too.
+        self.has_answers = False
         # The key's hash and the start of each request.
         self.waiting: dict[Work, tuple[int, float]] = {}
         self.streams = Counter[Account]()
         self.outcomes = Outcomes()
 
     def fill(self, request: v1.HeartbeatRequest) -> None:
-        """Adds the telemetry that the program has not set itself, once it has begun any work."""
+        """Adds the counts. Once the program has begun any work, it also adds the telemetry that it has not set."""
+        if counts := self.counts.report(self.clock()):
+            request.requests.CopyFrom(counts)
         if self.is_used:
             figures = {**self.outcomes.sample(self.clock(), self.waiting.values()), "backlog": len(self.waiting)}
             for name, value in figures.items():
@@ -55,8 +65,20 @@ class Work:
         ledger.waiting[self] = (hash, ledger.clock())
 
     def answered(self, failed: bool) -> None:
-        """Records that the response begins. `failed` means a fault of the service. Only the first call counts."""
+        """Records that the response begins. `failed` means a fault of the service. Only the first outcome counts."""
+        self._ledger.has_answers = True
         self._end_wait(failed)
+
+    def abandoned(self) -> None:
+        """Records that the client has given up before the response.
+
+        That is a failure if it waited for over 0.5 s, and for longer than any recent success took. A stream's end is none.
+        """
+        self._end_wait(None, is_abandoned=True)
+
+    def excuse(self) -> None:
+        """Records that the client is the reason for the missing response, as after a broken upload."""
+        self._end_wait(None)
 
     def becomes_stream(self) -> None:
         """Makes the request cost 1 per second while it is open. If it is still unanswered, its wait is no latency."""
@@ -71,8 +93,8 @@ class Work:
         self._ledger.record(shard, 1, hash, is_read)
 
     def end(self) -> None:
-        """Ends the request or stream. Only the first call counts."""
-        self._end_wait(None)
+        """Ends the request or stream, once. In a program that calls `answered`, an unanswered one is `abandoned`."""
+        self._end_wait(None, self._ledger.has_answers)
         if self._is_stream and not self._has_ended:
             streams = self._ledger.streams
             streams[self._account] -= 1
@@ -80,8 +102,20 @@ class Work:
                 del streams[self._account]
         self._has_ended = True
 
-    def _end_wait(self, failed: bool | None) -> None:
-        if not self._is_answered:
-            self._is_answered, ledger = True, self._ledger
-            waiting = ledger.waiting.pop(self, None)
-            ledger.outcomes.add(self._hash, ledger.clock() - waiting[1] if waiting else 0, failed)
+    def _end_wait(self, failed: bool | None, is_abandoned: bool = False) -> None:
+        if self._is_answered:
+            return
+        self._is_answered, ledger = True, self._ledger
+        now, waiting = ledger.clock(), ledger.waiting.pop(self, None)
+        waited = now - waiting[1] if waiting else 0
+        ledger.outcomes.add(self._hash, waited, failed)
+        if is_abandoned and ledger.counts.is_timeout(waited):
+            failed = True
+        ledger.counts.add(waited if waiting and failed is not None else None, bool(failed))
+        if failed:
+            detail = (
+                "clients give up before the service responds" if is_abandoned else "the service fails every request"
+            )
+            ledger.obstacles.on_request_failed(self._account.shard, self._hash, now - waited, detail)
+        elif failed is not None:
+            ledger.obstacles.on_request_served(self._account.shard, now)

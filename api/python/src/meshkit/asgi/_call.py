@@ -7,6 +7,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TypeVar
 
+from meshkit.asgi._log import warn_throttled
 from meshkit.asgi._request import RETRY_AFTER, Message, Receive, Request, Send, is_event_stream, respond
 from meshkit.asgi._work import Kind, Measure, Work
 
@@ -119,6 +120,7 @@ class Call:
             async with asyncio.timeout(_FAREWELL_S):
                 if not self._has_begun:
                     text = "cannot continue the stream: its shard or this peer stops"
+                    warn_throttled("responded to a stream with 503: %s", text)
                     await respond(self._send_to_client, 503, text, RETRY_AFTER)
                 elif self._is_event_stream:
                     await self._send_to_client({"type": "http.response.body"})

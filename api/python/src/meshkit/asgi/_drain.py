@@ -3,13 +3,15 @@
 import asyncio
 import logging
 import math
-from collections.abc import Callable, Iterator, Mapping
+from bisect import bisect_left, bisect_right
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import contextmanager
 from functools import partial
+from operator import attrgetter
 from typing import TypeVar
 
 from meshkit._keys import HASHES
-from meshkit._member.drainer import EndDeferral
+from meshkit._member.drainer import Blocker, EndDeferral
 from meshkit._member.model import Claim, StopReason
 from meshkit._member.ranges import Span
 from meshkit._tasks import Signal
@@ -93,6 +95,24 @@ class RequestDrainer:
         self._on_end[drain] = end
         self._reopened.notify()
         return ended
+
+    def blockers(self, served: Iterable[Span]) -> Iterator[Blocker]:
+        drains = self._table.drains
+        if not drains:
+            return
+        stop = next((drain for drain in drains if drain.cause is Cause.STOP), None)
+        moves = {shard: drain for (shard, _), drain in self._moves.items() if not drain.has_ended()}
+        running = sorted(self._calls, key=attrgetter("hash"))
+        hashes = [work.hash for work in running]
+        for shard in served:
+            if shard.key[0] == self.namespace and (drain := stop or moves.get(shard)):
+                first, last = shard.public.range
+                own = running[bisect_left(hashes, first) : bisect_right(hashes, last)]
+                detail = "the worker is stopping" if stop else "ended work is settling"
+                if oldest := min(own, key=lambda work: (work.kind is not Kind.REQUEST, work.began), default=None):
+                    noun = "request" if oldest.kind is Kind.REQUEST else "stream"
+                    detail = f"a {noun} for the key with hash {oldest.hash:016x} is still running"
+                yield Blocker(shard, drain.holds(first), self._loop.time() - drain.since, detail)
 
     def on_stopping(self) -> None:
         self._table.begin_stop(self._loop.time())

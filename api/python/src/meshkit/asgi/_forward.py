@@ -1,55 +1,75 @@
 """Sends a request to another peer, and streams the response back."""
 
 import asyncio
-import logging
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager
 
 import aiohttp
 from yarl import URL
 
+from meshkit._member.obstacles import Obstacles
 from meshkit._router import Owner, Reader
 from meshkit.asgi._endpoints import Endpoints, OpenHop
-from meshkit.asgi._hop import HopEnd, end_to_end
+from meshkit.asgi._hop import WRONG_PROCESS, HopEnd, end_to_end
+from meshkit.asgi._log import warn_throttled
 from meshkit.asgi._request import NOT_OWNER, OVERLOADED, RETRY_AFTER, Header, HttpError, OverloadError, Request, Send
 
 # A request has this long to reach its handler, even if its client does not wait for the response.
 _DELIVERY_S = 1
 # A pause of this length shows that the buffers hold no more of a lost peer's response.
 _BUFFERS_EMPTY_S = 0.25
-_log = logging.getLogger("meshkit")
+_DETAIL_CHARS_MAX = 200
 
 
 class Forwarder:
     """Makes one attempt. A small body is read first; any other stays unread until the peer sends `100 Continue`."""
 
-    def __init__(self, endpoints: Endpoints, sender: HopEnd, request: Request, idle_timeout: float) -> None:
+    def __init__(
+        self, endpoints: Endpoints, obstacles: Obstacles, sender: HopEnd, request: Request, idle_timeout: float
+    ) -> None:
         self._endpoints, self._sender, self._request, self._idle_timeout = endpoints, sender, request, idle_timeout
+        self._obstacles = obstacles
+        self._refusal = self._connection_failure = ""
         self._timer: asyncio.Timeout | None = None
         self._peer_pause_max: float | None = idle_timeout
         self._response_began = self._has_client_left = self._is_peer_lost = self._waits_for_client = False
 
-    async def forward(self, to: Owner | Reader, has_key_left: Callable[[], bool], send: Send) -> bool:
-        """Returns false if the request can be sent again: it provably never reached the application, or a reader failed."""
+    async def forward(self, to: Owner | Reader, has_key_left: Callable[[], bool], send: Send) -> str | None:
+        """Returns the obstacle if the request can be sent again: it provably never reached the application, or a reader failed."""
         body = await self._small_body()
         try:
             for endpoint in to.endpoints:
+                self._connection_failure = f"cannot connect to {endpoint}"
                 if version := await self._endpoints.version(endpoint):
                     headers = self._sender.headers(self._request, to, version)
                     async with self._supervising(endpoint, has_key_left):
-                        if await self._exchange(endpoint, headers, body, send):
-                            return True
-            return False
+                        if await self._exchange(to.peer, endpoint, headers, body, send):
+                            return None
         except (aiohttp.ClientError, OSError, ValueError) as error:
             if self._has_client_left:
-                return True
-            _log.warning("cannot forward a request to peer %s: %s: %s", to.peer, type(error).__name__, error)
+                return None
+            warn_throttled("cannot forward a request to peer %s: %s: %s", to.peer, type(error).__name__, error)
             if self._response_began:
                 # The server closes the connection, which tells the client that the response is incomplete.
-                return True
+                return None
+            cause = self._describe(error, to.peer)
             if isinstance(to, Reader) and self._request.body.kept is not None:
-                return False
-            raise HttpError(502, "cannot get a response from the key's owner: the outcome is unknown") from None
+                return cause
+            raise HttpError(
+                502, f"cannot get a response from the key's owner: the outcome is unknown: {cause}"
+            ) from None
+        if self._refusal:
+            return f"peer {to.peer} refuses it: {self._refusal}"
+        self._obstacles.on_peer_unreachable(to.peer, why := self._connection_failure or "it has no endpoint")
+        return f"peer {to.peer} is unreachable: {why}"
+
+    def _describe(self, error: Exception, peer: str) -> str:
+        if self._is_peer_lost:
+            return f"peer {peer} is silent, and has lost the key"
+        if not isinstance(error, TimeoutError):
+            return f"the connection to peer {peer} broke"
+        stalled = "the upload to" if self._request.body.is_open else "the request at"
+        return f"{stalled} peer {peer} made no progress for {self._idle_timeout:g} s (idle_timeout)"
 
     @asynccontextmanager
     async def _supervising(self, endpoint: str, has_key_left: Callable[[], bool]) -> AsyncIterator[None]:
@@ -96,7 +116,9 @@ class Forwarder:
             self._is_peer_lost = True
             self._restart_timer()
 
-    async def _exchange(self, endpoint: str, headers: list[tuple[str, str]], body: bytes | None, send: Send) -> bool:
+    async def _exchange(
+        self, peer: str, endpoint: str, headers: list[tuple[str, str]], body: bytes | None, send: Send
+    ) -> bool:
         scope = self._request.scope
         path, query = self._request.path.decode(), scope["query_string"].decode()
         try:
@@ -113,9 +135,17 @@ class Forwarder:
         async with response:
             # This peer's server adds its own Date and Server.
             relayed = end_to_end(response.raw_headers, b"date", b"server")
+            is_refusal = response.status == 421 and NOT_OWNER in relayed
+            if is_refusal and response.headers.get("Mesh-Cause") == WRONG_PROCESS:
+                self._connection_failure = f"another process responds at {endpoint}"
+            else:
+                self._obstacles.on_peer_reached(peer)
+                if is_refusal:
+                    detail = response.headers.get("Mesh-Detail", "it does not serve the key")
+                    self._refusal = detail[:_DETAIL_CHARS_MAX].encode("ascii", "replace").decode()
             if response.status == 503 and OVERLOADED in relayed:
                 raise OverloadError
-            if response.status != 421 or NOT_OWNER not in relayed:
+            if not is_refusal:
                 await self._relay(response, relayed, send)
                 return True
             self._endpoints.note_refusal(endpoint, response)

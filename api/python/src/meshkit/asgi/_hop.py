@@ -9,14 +9,17 @@ from meshkit.asgi._request import NOT_OWNER, Header, HttpError, Request
 
 PROBE = {"Mesh-Hop": "1", "Mesh-Namespace": "?"}
 """Peers of every version refuse a request with these headers."""
+WRONG_PROCESS = "unreachable"
+"""The `Mesh-Cause` of a process that is not the intended peer."""
 
 _HOP_BY_HOP = frozenset(b"connection keep-alive proxy-connection te trailer transfer-encoding upgrade expect".split())
 # `Mesh-Client` has the scheme, and the client's host and port if it has any.
 _CLIENT = re.compile(r"(https?)(?: ([!-~]{1,255}) ([0-9]{1,5}))?")
 
 
-def refusal(reason: str) -> HttpError:
-    return HttpError(421, f"cannot serve the request: {reason}", NOT_OWNER, (b"mesh-hop", b"2"))
+def refusal(reason: str, cause: str) -> HttpError:
+    explanation = (b"mesh-cause", cause.encode()), (b"mesh-detail", reason.encode("ascii", "replace"))
+    return HttpError(421, f"cannot serve the request: {reason}", NOT_OWNER, (b"mesh-hop", b"2"), *explanation)
 
 
 def end_to_end(headers: Iterable[Header], *dropped: bytes) -> list[Header]:
@@ -64,7 +67,7 @@ class HopEnd:
         if namespace in (None, self.namespace) and peer in (None, self.peer):
             return
         if not is_at_peer_port or (namespace, peer) != (f"{self.namespace};2", self.peer):
-            raise refusal("it is meant for another peer")
+            raise refusal("it is meant for another peer", WRONG_PROCESS)
         request.sender_fence = request.mesh.get(b"mesh-route", "")
         if (host := request.mesh.get(b"mesh-host")) is not None:
             request.headers = [

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import logging
 import os
 from collections.abc import AsyncIterator, Sequence
 from contextlib import aclosing, asynccontextmanager, closing
@@ -22,6 +21,7 @@ from meshkit.asgi._hop import refusal
 from meshkit.asgi._keys import KeySources
 from meshkit.asgi._lifespan import AppLifespan, run_lifespan
 from meshkit.asgi._listener import PeerListener
+from meshkit.asgi._log import warn_throttled
 from meshkit.asgi._relay import Relay, RelayOptions
 from meshkit.asgi._request import RETRY_AFTER, App, HttpError, Message, Receive, Request, Scope, Send, respond
 from meshkit.asgi._rules import RequestRules
@@ -33,7 +33,6 @@ if TYPE_CHECKING:
     from typing_extensions import Unpack
 
 _NAMESPACE_LABEL = "meshkit.namespace"
-_log = logging.getLogger("meshkit")
 
 
 class _Peer(NamedTuple):
@@ -144,16 +143,20 @@ class Middleware:
             await self._handle(Request(scope, receive), send_closing, is_at_peer_port)
         except HttpError as error:
             if scope["type"] == "http":
+                if error.status >= 500:
+                    warn_throttled(f"responded with {error.status}: %s", error)
                 await respond(send_closing, error.status, str(error), *error.headers)
             else:
-                _log.warning("refused a WebSocket: %s", error)
+                warn_throttled("refused a WebSocket: %s", error)
                 await send({"type": "websocket.close"})
 
     async def _handle(self, request: Request, send: Send, is_at_peer_port: bool) -> None:
         peer, is_http = self._peer, request.scope["type"] == "http"
         if peer is None:
             reason = "the peer has not joined"
-            raise refusal(reason) if request.is_forwarded else HttpError(503, f"not ready: {reason}", RETRY_AFTER)
+            if request.is_forwarded:
+                raise refusal(reason, "starting")
+            raise HttpError(503, f"not ready: {reason}", RETRY_AFTER)
         if request.is_forwarded:
             peer.relay.hop_end.accept(request, is_at_peer_port)
         if is_http and request.path == self._ready_path:

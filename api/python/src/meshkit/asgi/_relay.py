@@ -8,11 +8,14 @@ from functools import partial
 from time import monotonic
 from typing import NamedTuple
 
+from meshkit import v1
 from meshkit._backoff import Backoff
 from meshkit._errors import MeshError, NoOwner
 from meshkit._keys import key_hash
+from meshkit._member.claims import ClaimTable
 from meshkit._member.member import AsyncMember
 from meshkit._member.model import Claim, ReadClaim
+from meshkit._member.obstacles import Subject
 from meshkit._member.work import Work as Load
 from meshkit._router import AsyncRouter, Owner, Reader
 from meshkit.asgi._drain import RequestDrainer
@@ -52,6 +55,10 @@ class Relay:
     def hop_end(self) -> HopEnd:
         return HopEnd(self.options.namespace, self.member.id)
 
+    @property
+    def _claims(self) -> ClaimTable:
+        return self.member._runner.shared.claims
+
     async def serve_keyless(self, request: Request, send: Send) -> None:
         if work := self._admit(KEYLESS, None, request):
             await self._serve(work, b"", None, request, send)
@@ -62,6 +69,16 @@ class Relay:
             raise HttpError(503, "cannot serve the request: the application has shut down", RETRY_AFTER)
 
     async def route(self, key: bytes, request: Request, send: Send) -> None:
+        try:
+            await self._route(key, request, send)
+        except HttpError as error:
+            is_retried = request.is_forwarded and isinstance(error, OverloadError)
+            is_broken_upload = error.status == 502 and request.body.is_open
+            if error.status >= 500 and not is_retried and not is_broken_upload:
+                self._claims.ledger.counts.add(None, failed=True)
+            raise
+
+    async def _route(self, key: bytes, request: Request, send: Send) -> None:
         """Does not use `Router.call`, which repeats a running request if its key gets another owner."""
         follower, backoff, held_for, hash = self.router._follower, Backoff(0.02, 0.5), 0.0, key_hash(key)
         arrived, may_refuse, has_waited = monotonic(), request.is_forwarded, False
@@ -82,7 +99,8 @@ class Relay:
                     has_waited = True
                     continue
                 if may_refuse:
-                    await _refuse_if_repeatable(request)
+                    if await _is_repeatable(request):
+                        raise refusal(*self._explain_missing_claim(key))
                     may_refuse = False
                     continue
                 if (obstacle := await self._try_owner(key, request, send)) is None:
@@ -105,15 +123,30 @@ class Relay:
             owner = self.router.owner(key)
         except NoOwner as error:
             return error.detail
+        if owner.peer == self.member.id:
+            return self._explain_missing_claim(key)[0]
         # Each hop follows a newer route than the one before, so no loop forms.
-        is_next = owner.peer != self.member.id and owner.token.fence() > request.sender_fence
-        if is_next and await self._forward(key, owner, request, send):
-            return None
-        return f"shard {self.options.namespace}/{owner.shard} is moving, or its owner is unreachable"
+        if owner.token.fence() > request.sender_fence:
+            return await self._forward(key, owner, request, send)
+        return f"shard {self.options.namespace}/{owner.shard} is moving"
+
+    def _explain_missing_claim(self, key: bytes) -> tuple[str, str]:
+        """Returns the reason why this peer does not serve a key, and its `Mesh-Cause`."""
+        if lack := self._claims.lease.describe_lack():
+            return f"peer {self.member.id} {lack}", "no_lease"
+        with suppress(MeshError):
+            if (owner := self.router.owner(key)).peer == self.member.id:
+                namespace, number = self.options.namespace, int(owner.shard)
+                starting = Subject(v1.Obstacle.STARTING, (namespace, number))
+                cause = "moving" if self._claims.obstacles.since(starting) is None else "starting"
+                return f"shard {namespace}/{number} is {cause}", cause
+        return "this peer does not own its key", "not_owner"
 
     @contextmanager
     def _holding(self, time_left: float, obstacle: str) -> Iterator[None]:
-        if time_left <= 0 or self._held >= _HELD_MAX:
+        if self._held >= _HELD_MAX:
+            raise HttpError(503, f"cannot hold more than {_HELD_MAX} requests: {obstacle}", RETRY_AFTER)
+        if time_left <= 0:
             raise HttpError(503, f"cannot hold the request any longer: {obstacle}", RETRY_AFTER)
         self._held += 1
         try:
@@ -129,18 +162,18 @@ class Relay:
             self.limit.check()
         return self.drainer.admit(hash, claim, kind, request.is_nested)
 
-    async def _forward(self, key: bytes, to: Owner | Reader, request: Request, send: Send) -> bool:
-        """Returns false if the request can be sent again. A cut one has had its response."""
-        forwarder = Forwarder(self.endpoints, self.hop_end, request, self.options.idle_timeout)
+    async def _forward(self, key: bytes, to: Owner | Reader, request: Request, send: Send) -> str | None:
+        """Returns the obstacle if the request can be sent again. A cut one has had its response."""
+        forwarder = Forwarder(self.endpoints, self._claims.obstacles, self.hop_end, request, self.options.idle_timeout)
         forward = partial(forwarder.forward, to, partial(self._has_left, key, to))
         work = self.drainer.admit(FORWARDED, None, self._kind(request))
         assert work, "no drain holds forwarded calls"
         try:
-            is_sent = await self.drainer.run(work, request, send, lambda _, relay: forward(relay))
+            obstacle = await self.drainer.run(work, request, send, lambda _, relay: forward(relay))
         except HttpError:
             if not work.measure:
                 raise
-        return bool(work.measure or is_sent)
+        return None if work.measure else obstacle
 
     def _has_left(self, key: bytes, tried: Owner | Reader) -> bool:
         """Returns true if the map names only other peers or endpoints for the key."""
@@ -160,7 +193,7 @@ class Relay:
             if reader.is_owner:
                 return False
             if reader.peer != self.member.id:
-                return await self._forward(key, reader, request, send)
+                return await self._forward(key, reader, request, send) is None
         claim = self.member.claim_read(key, namespace=self.options.namespace)
         if claim and claim.is_reader and (work := self._admit(claim.hash, None, request)):
             await self._serve(work, key, claim, request, send)
@@ -181,12 +214,12 @@ class Relay:
         await self.drainer.run(work, request, send, handle)
 
 
-async def _refuse_if_repeatable(request: Request) -> None:
-    """Returns only if this peer must find the owner itself, because the sender may have lost the body's start."""
+async def _is_repeatable(request: Request) -> bool:
+    """Returns false if this peer must find the owner itself, because the sender may have lost the body's start."""
     with suppress(OSError):
         async with asyncio.timeout(_READ_AHEAD_S):
-            if not request.sender_fence or not request.body.is_open or await request.body.read_ahead() is not None:
-                raise refusal("this peer does not own its key")
+            return not request.sender_fence or not request.body.is_open or await request.body.read_ahead() is not None
+    return False
 
 
 def _claim_headers(claim: Claim | ReadClaim) -> list[Header]:

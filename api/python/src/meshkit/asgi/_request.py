@@ -57,6 +57,7 @@ class Body:
         """The data read so far, or None once some of it is gone."""
         self._receive = receive
         self._ended = asyncio.Event()
+        self._readers = 0
 
     @property
     def is_open(self) -> bool:
@@ -96,6 +97,34 @@ class Body:
         while (await self._receive())["type"] != "http.disconnect":
             pass
 
+    def watch(self, on_disconnect: Callable[[bool], None]) -> asyncio.Task[None] | None:
+        """Reads on the application's behalf, because only a read shows that the client has left.
+
+        `on_disconnect` gets true if the body was complete. Returns None during a read or a large upload.
+        """
+        if self._readers or (self.is_open and not self.is_small):
+            return None
+        source, messages, is_complete = self._receive, asyncio.Queue[Message](), self._ended.is_set()
+
+        async def read(is_complete: bool) -> None:
+            try:
+                while (message := await source())["type"] == "http.request":
+                    if not is_complete:
+                        is_complete = not message.get("more_body")
+                        messages.put_nowait(message)
+                    await asyncio.sleep(0)
+                on_disconnect(is_complete or self.length == 0)
+            finally:
+                messages.put_nowait({"type": "http.disconnect"})
+
+        async def replay() -> Message:
+            if (message := await messages.get())["type"] == "http.disconnect":
+                messages.put_nowait(message)
+            return message
+
+        self._receive = replay
+        return asyncio.create_task(read(is_complete))
+
     async def _read(self) -> bytes:
         message = await self._next_message()
         if message["type"] != "http.request":
@@ -103,7 +132,11 @@ class Body:
         return bytes(message.get("body", b""))
 
     async def _next_message(self) -> Message:
-        message = await self._receive()
+        self._readers += 1
+        try:
+            message = await self._receive()
+        finally:
+            self._readers -= 1
         if message["type"] == "http.request" and not message.get("more_body"):
             self._ended.set()
         return message

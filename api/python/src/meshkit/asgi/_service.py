@@ -1,7 +1,9 @@
 """Calls the application, limits the requests that wait for it, and reports the load that it carries."""
 
+import asyncio
 from collections.abc import Callable
 
+from meshkit._member.counts import TIMEOUT_MIN_S
 from meshkit._member.work import Work as Load
 from meshkit.asgi._request import NOT_OWNER, App, Message, OverloadError, Receive, Request, Send, is_event_stream
 
@@ -28,6 +30,7 @@ class AppCall:
         self._receive_from_client, self._send_to_client = receive, send
         self._first_message: Message | None = None
         self._is_stream = self._has_client_left = False
+        self._watcher: asyncio.Handle | asyncio.Task[None] | None = None
 
     async def run(self, app: App, is_named_stream: bool) -> None:
         request = self._request
@@ -36,6 +39,8 @@ class AppCall:
                 self._become_stream()
             else:
                 self._limit.unanswered.add(self)
+                if self._load:
+                    self._watcher = self._watch_later()
             if request.is_forwarded and request.values(b"expect"):
                 # The first read sends `100 Continue`. The server would omit that if the response began first.
                 self._first_message = await self._receive()
@@ -50,16 +55,34 @@ class AppCall:
             self._note_answer(has_failed=True)
             raise
         finally:
+            if self._watcher:
+                self._watcher.cancel()
             self._limit.unanswered.discard(self)
             if self._load:
                 self._load.end()
+
+    def _watch_later(self) -> asyncio.Handle:
+        return asyncio.get_running_loop().call_later(TIMEOUT_MIN_S, self._watch)
+
+    def _watch(self) -> None:
+        """Notices a client that gives up on a slow handler."""
+        if self in self._limit.unanswered and not self._has_client_left:
+            self._watcher = self._request.body.watch(self._note_disconnect) or self._watch_later()
+
+    def _note_disconnect(self, has_whole_body: bool) -> None:
+        self._has_client_left = True
+        if self._load and has_whole_body:
+            self._load.abandoned()
+        elif self._load:
+            self._load.excuse()
 
     async def _receive(self) -> Message:
         if first := self._first_message:
             self._first_message = None
             return first
         message = await self._receive_from_client()
-        self._has_client_left |= message["type"] == "http.disconnect"
+        if message["type"] == "http.disconnect":
+            self._note_disconnect(not self._request.body.is_open)
         self._count(message)
         return message
 

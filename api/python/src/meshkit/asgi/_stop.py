@@ -56,6 +56,7 @@ class WorkerStop:
 
     async def _stop(self) -> None:
         await self.requested.wait()
+        self._runner.has_failed |= self._app.failure.done()
         limit = monotonic() + max(self._member._options.stop_within, self._linger)
         self._drainer.on_stopping()
         # A listener's `stop` saves each shard, and needs the application's resources. Without one, the shutdown saves.

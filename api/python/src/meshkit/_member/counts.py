@@ -1,0 +1,54 @@
+"""Counts requests as their clients saw them."""
+
+from __future__ import annotations
+
+from collections import Counter
+
+from meshkit import v1
+
+_LATENCY_PERIOD_S = 4
+_SLOWEST_PERIOD_S = 60
+_LATENCY_MAX_US = 1 << 31
+TIMEOUT_MIN_S = 0.5
+"""A client that leaves sooner has not timed out."""
+
+
+class Counts:
+    def __init__(self, now: float) -> None:
+        self._ended = self._failed = 0
+        # The number of requests by latency in microseconds, rounded up to four significant bits.
+        self._latencies, self._earlier_latencies = Counter[int](), Counter[int]()
+        # The longest latency of a success.
+        self._slowest = self._earlier_slowest = 0.0
+        self._latencies_since = self._slowest_since = now
+
+    def add(self, latency: float | None, failed: bool) -> None:
+        self._ended += 1
+        if failed:
+            self._failed += 1
+        if latency is not None:
+            micros = max(int(latency * 1e6), 8)
+            self._latencies[micros + -micros % (1 << micros.bit_length() - 4)] += 1
+            if latency > self._slowest and not failed:
+                self._slowest = latency
+
+    def is_timeout(self, waited: float) -> bool:
+        """Returns true if a client that left after this wait has timed out. If successes take as long, it has left a long poll."""
+        return waited > max(TIMEOUT_MIN_S, self._slowest, self._earlier_slowest)
+
+    def report(self, now: float) -> v1.RequestCounts | None:
+        if now >= self._latencies_since + _LATENCY_PERIOD_S:
+            self._earlier_latencies, self._latencies, self._latencies_since = self._latencies, Counter(), now
+        if now >= self._slowest_since + _SLOWEST_PERIOD_S:
+            self._earlier_slowest, self._slowest, self._slowest_since = self._slowest, 0, now
+        if not self._ended:
+            return None
+        return v1.RequestCounts(ended=self._ended, failed=self._failed, latency_p99_us=self._latency_p99_us())
+
+    def _latency_p99_us(self) -> int:
+        latencies = self._latencies + self._earlier_latencies
+        slower = latencies.total() // 100
+        for micros, count in sorted(latencies.items(), reverse=True):
+            if (slower := slower - count) < 0:
+                return min(micros, _LATENCY_MAX_US)
+        return 0

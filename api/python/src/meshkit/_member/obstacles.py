@@ -1,0 +1,173 @@
+"""The things that keep clients from keys or delay a move, as heartbeats report them. Only the event loop may use it."""
+
+from __future__ import annotations
+
+import math
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from meshkit import v1
+from meshkit._clock import Clock, duration
+from meshkit._member.model import ShardKey
+
+_REPORTED_MAX = 16
+_SHARDS_MAX = 1024
+_DETAIL_CHARS_MAX = 200
+# The most streaks, and the most ended obstacles.
+_KEPT_MAX = 4096
+# A shorter obstacle is not reported. Shards whose times differ by less share an entry.
+_RESOLUTION_S = 1
+# An ended obstacle is repeated for this long after a leader has received it, so that it survives an election.
+_REPEATED_FOR_S = 10
+# A streak ends if it has no further failure in this time.
+_STREAK_GAP_MAX_S = 10
+# Failed requests are an obstacle only if they span this time and this many keys.
+_FAILING_SPAN_MIN_S = 2
+_FAILING_KEYS_MIN = 3
+# One shard of many has a shorter streak by chance.
+_SHARD_FAILURES_MIN = 10
+
+
+class Subject(NamedTuple):
+    """The thing that an obstacle affects: one shard, another peer, or all shards."""
+
+    kind: v1.Obstacle.Kind
+    shard: ShardKey | None = None
+    peer: str = ""
+
+    @property
+    def is_partial(self) -> bool:
+        return bool(self.shard or self.peer)
+
+
+LEASE = Subject(v1.Obstacle.NO_LEASE)
+_REQUESTS = Subject(v1.Obstacle.FAILING)
+
+
+@dataclass
+class _Episode:
+    subject: Subject
+    since: float
+    detail: str
+    until: float = math.inf
+    delivered_at: float = math.inf
+    """The time of the first answered heartbeat after its end."""
+
+    def coincides_with(self, other: _Episode) -> bool:
+        pairs = ((self.since, other.since), (self.until, other.until))
+        return all(mine == theirs or abs(mine - theirs) < _RESOLUTION_S for mine, theirs in pairs)
+
+
+@dataclass
+class _Streak:
+    """Failures without a success between them."""
+
+    since: float
+    """The start of the attempt that failed first."""
+    first: float
+    last: float = 0
+    failures: int = 0
+    # The first few keys and shards.
+    keys: set[int] = field(default_factory=set)
+    shards: set[ShardKey] = field(default_factory=set)
+
+
+class Obstacles:
+    def __init__(self, clock: Clock) -> None:
+        self._clock = clock
+        self._open: dict[Subject, _Episode] = {}
+        self._ended: list[_Episode] = []
+        self._streaks: dict[Subject, _Streak] = {}
+        self._last_success = -math.inf
+
+    def begin(self, subject: Subject, detail: str = "", since: float = math.inf) -> None:
+        """Begins an obstacle, by default now. One that has begun only gets the new detail."""
+        episode = self._open.setdefault(subject, _Episode(subject, min(since, self._clock()), ""))
+        episode.detail = detail[:_DETAIL_CHARS_MAX]
+
+    def end(self, subject: Subject, at: float = math.inf) -> None:
+        self._streaks.pop(subject, None)
+        if episode := self._open.pop(subject, None):
+            episode.until = min(at, self._clock())
+            if episode.until >= episode.since + _RESOLUTION_S:
+                if len(self._ended) == _KEPT_MAX:
+                    del self._ended[next((i for i, one in enumerate(self._ended) if one.subject.is_partial), 0)]
+                self._ended.append(episode)
+
+    def since(self, subject: Subject) -> float | None:
+        return self._open[subject].since if subject in self._open else None
+
+    def on_request_served(self, shard: ShardKey, now: float) -> None:
+        self._last_success = now
+        if self._streaks:
+            self.end(_REQUESTS)
+            self.end(Subject(v1.Obstacle.FAILING, shard))
+
+    def on_request_failed(self, shard: ShardKey, key: int, began: float, detail: str) -> None:
+        for subject in (_REQUESTS, Subject(v1.Obstacle.FAILING, shard)):
+            streak = self._extend_streak(subject, max(began, self._last_success))
+            if len(streak.keys) < _FAILING_KEYS_MIN:
+                streak.keys.add(key)
+            if len(streak.shards) < 2:
+                streak.shards.add(shard)
+            is_broad = len(streak.shards) > 1 or (subject.is_partial and streak.failures >= _SHARD_FAILURES_MIN)
+            if is_broad and len(streak.keys) == _FAILING_KEYS_MIN and streak.last >= streak.first + _FAILING_SPAN_MIN_S:
+                if subject not in self._open:
+                    self.begin(subject, detail, streak.since)
+                # An obstacle of all shards needs none for each.
+                return
+
+    def on_peer_reached(self, peer: str) -> None:
+        if self._streaks:
+            self.end(Subject(v1.Obstacle.UNREACHABLE, peer=peer))
+
+    def on_peer_unreachable(self, peer: str, detail: str) -> None:
+        streak = self._extend_streak(subject := Subject(v1.Obstacle.UNREACHABLE, peer=peer), self._clock())
+        if streak.last >= streak.since + _RESOLUTION_S and subject not in self._open:
+            self.begin(subject, detail, streak.since)
+
+    def on_delivered(self, sent: float) -> None:
+        """Records that a leader has answered the heartbeat of the time `sent`."""
+        for episode in self._ended:
+            if episode.until <= sent:
+                episode.delivered_at = min(episode.delivered_at, sent)
+        self._ended = [one for one in self._ended if sent < one.delivered_at + _REPEATED_FOR_S]
+
+    def report(self) -> list[v1.Obstacle]:
+        """Returns the entries of a heartbeat. Those for all shards come first, then those that last, then the oldest."""
+        now = self._clock()
+        for subject, streak in list(self._streaks.items()):
+            if now > streak.last + _STREAK_GAP_MAX_S:
+                self.end(subject, streak.last)
+        episodes = [one for one in self._open.values() if now >= one.since + _RESOLUTION_S] + self._ended
+        entries: list[tuple[_Episode, v1.Obstacle]] = []
+        for episode in sorted(episodes, key=lambda one: (one.subject.is_partial, one.until <= now, one.since)):
+            kind, shard, peer = episode.subject
+            namespace, numbers = (shard[0], [shard[1]]) if shard else ("", [])
+            for first, entry in entries:
+                is_alike = (entry.kind, entry.namespace, entry.peer) == (kind, namespace, peer)
+                if is_alike and len(entry.shards) < _SHARDS_MAX and first.coincides_with(episode):
+                    entry.shards.extend(numbers)
+                    break
+            else:
+                if len(entries) < _REPORTED_MAX:
+                    entry = v1.Obstacle(
+                        kind=kind,
+                        namespace=namespace,
+                        shards=numbers,
+                        peer=peer,
+                        age=duration(now - episode.since),
+                        lasted=duration(episode.until - episode.since) if episode.until <= now else None,
+                        detail=episode.detail,
+                    )
+                    entries.append((episode, entry))
+        return [entry for _, entry in entries]
+
+    def _extend_streak(self, subject: Subject, since: float) -> _Streak:
+        now = self._clock()
+        streak = self._streaks.get(subject) or _Streak(since, now)
+        streak.last = now
+        streak.failures += 1
+        if len(self._streaks) < _KEPT_MAX or not subject.is_partial:
+            self._streaks[subject] = streak
+        return streak
