@@ -16,7 +16,7 @@ use std::{
 
 use api_client::Client;
 use clap::ValueEnum;
-use harness::{Programs, Signal};
+use harness::{Programs, Signal, truth::FaultClass};
 use proto::v1::Status;
 use rand::{Rng as _, rngs::StdRng, seq::SliceRandom as _};
 
@@ -81,6 +81,8 @@ pub enum Fault {
     Restore,
     /// The members of a host get SIGKILL.
     KillMember,
+    /// The members of all hosts get SIGKILL, and stay down for long enough to make an outage.
+    KillFleet,
     /// The members of a host get SIGSTOP until others serve their keys.
     PauseMember,
     /// The members of a host are cut off from all other hosts until others serve their keys.
@@ -101,9 +103,23 @@ impl Fault {
     /// The faults during which no running peer loses its lease.
     pub const KILLS_AND_ELECTIONS: [Self; 4] = [Self::KillLeader, Self::KillFollower, Self::KillMember, Self::Transfer];
 
+    /// Returns the class that decides which causes `mesh why` may give for it.
+    pub fn class(self) -> FaultClass {
+        match self {
+            Self::KillMember | Self::KillFleet => FaultClass::Death,
+            Self::PauseMember | Self::CutMember => FaultClass::Silence,
+            Self::KillService | Self::PauseService => FaultClass::Application,
+            Self::RegionLoss | Self::Restore => FaultClass::Rollback,
+            _ => FaultClass::ControlPlane,
+        }
+    }
+
     /// Returns true if it strikes the member processes of a workload.
     pub fn needs_members(self) -> bool {
-        matches!(self, Self::KillMember | Self::PauseMember | Self::CutMember)
+        matches!(
+            self,
+            Self::KillMember | Self::KillFleet | Self::PauseMember | Self::CutMember
+        )
     }
 
     /// Returns true if it depends on the cluster's name, disks or nodes, which a restore replaces.
@@ -213,6 +229,7 @@ impl Nemesis<'_> {
             Fault::RegionLoss => self.lose_region(),
             Fault::Restore => self.restore(),
             Fault::KillMember => self.kill_member(),
+            Fault::KillFleet => self.kill_fleet(),
             Fault::PauseMember => self.pause_member(),
             Fault::CutMember => self.cut_member(),
             Fault::KillService => self.strike_services(Signal::KILL),

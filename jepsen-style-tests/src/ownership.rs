@@ -20,6 +20,7 @@ mod mover;
 mod peer;
 mod resizer;
 pub mod store;
+mod truth;
 
 use std::{
     cell::RefCell,
@@ -45,6 +46,7 @@ use self::{
     mover::Operator,
     resizer::Resizes,
     store::{Store, Write},
+    truth::StatusLog,
 };
 use crate::{
     Error, Result,
@@ -173,7 +175,9 @@ fn start(
         clients,
         is_quiet: Arc::default(),
     };
-    let mut tasks = JoinSet::new();
+    let (mut tasks, statuses) = (JoinSet::new(), StatusLog::default());
+    let polls = statuses.clone().poll(operator.clone(), Arc::clone(&setup.recorder));
+    tasks.spawn_on(polls, &setup.runtime);
     tasks.spawn_on(operator.clone().move_shards(peers, setup.seed), &setup.runtime);
     for resizes in &resizes {
         tasks.spawn_on(
@@ -191,6 +195,7 @@ fn start(
         operator: tasks,
         is_quiet: operator.is_quiet,
         client,
+        statuses,
         faults: 0,
     };
     workload.wait_owners(workload.fleet.names(|_| true))?;
@@ -248,6 +253,7 @@ struct Ownership {
     is_quiet: Arc<AtomicBool>,
     /// The operator's client.
     client: watch::Sender<Client>,
+    statuses: StatusLog,
     /// Number of faults so far.
     faults: usize,
 }
@@ -363,6 +369,10 @@ impl Workload for Ownership {
         };
         let writes = self.store.get_mut().read()?;
         check::check(writes, &expected, record);
+        let mut gaps = truth::gaps(writes, &expected);
+        gaps.extend(counters.iter().flat_map(Counters::failures));
+        let (setup, client) = (&self.fleet.launcher.setup, self.client.borrow().clone());
+        let explained = self.statuses.check(gaps, self.name, setup, &client, record);
         let (name, exits) = (self.name, self.fleet.exits);
         if exits > 0 {
             record.checked.push(format!(
@@ -386,7 +396,7 @@ impl Workload for Ownership {
                 outcome: Outcome::Served,
             })),
         }
-        covered.and(waited).and(stopped)
+        covered.and(waited).and(stopped).and(explained)
     }
 }
 

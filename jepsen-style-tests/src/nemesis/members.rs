@@ -1,16 +1,22 @@
-//! Faults of the workloads' member processes. Each strikes one host of every workload, whose members all own a key.
+//! Faults of the workloads' member processes. Most strike one host of every workload, whose members all own a key.
 
-use std::{fs, path::Path};
+use std::{fs, path::Path, thread::sleep, time::Duration};
 
 use harness::{Signal, wait_for, wait_until};
 use rand::{Rng as _, seq::IndexedRandom as _};
 use rustix::process::{Pid, kill_process};
 
 use super::{DEADLINE, Nemesis};
-use crate::{Error, Result, workload::Members};
+use crate::{
+    Error, Result,
+    workload::{MEMBER_HOSTS, Members},
+};
 
 /// The proof that a fault outlasted the members' leases.
 const REPLACED: &str = "other members took over the keys";
+
+/// The status has to report an outage after 10 s. The rest is the time in which it is judged.
+const FLEET_DOWN: Duration = Duration::from_secs(16);
 
 impl Nemesis<'_> {
     /// Half of the members restart at once, and so take over their own name while its lease runs. An agent's keeper
@@ -24,6 +30,25 @@ impl Nemesis<'_> {
         self.on_each(&hosts, |members, host| members.restart(host))?;
         let then = if at_once { "they restarted at once" } else { REPLACED };
         Ok(format!("the processes exited; {then}"))
+    }
+
+    /// No peer is left to take the keys, so each has an outage.
+    pub(super) fn kill_fleet(&mut self) -> Result<String> {
+        self.strike("all hosts".to_owned());
+        for members in self.workloads.iter_mut().filter_map(|workload| workload.members()) {
+            for host in 0..MEMBER_HOSTS {
+                for process in members.processes(host) {
+                    if process.exit_status()?.is_none() {
+                        process.signal(Signal::KILL)?;
+                    }
+                }
+            }
+        }
+        sleep(FLEET_DOWN);
+        for members in self.workloads.iter_mut().filter_map(|workload| workload.members()) {
+            (0..MEMBER_HOSTS).try_for_each(|host| members.restart(host))?;
+        }
+        Ok(format!("the processes exited, and restarted after {FLEET_DOWN:?}"))
     }
 
     /// A service freezes with its agent, and wakes in the middle of requests for keys that it has lost.

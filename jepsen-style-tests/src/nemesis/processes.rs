@@ -7,8 +7,8 @@ use harness::Signal;
 use super::Nemesis;
 use crate::{Error, Result, testbed::NODE};
 
-/// Longer than the default of `presence.lease`, and than the lease between regions.
-const PAST_THE_LEASES: Duration = Duration::from_secs(12);
+/// Longer than the default of `presence.lease`, and than the lease between regions. Peers with a short lease have an outage.
+const PAST_THE_LEASES: Duration = Duration::from_secs(15);
 
 impl Nemesis<'_> {
     pub(super) fn kill_one(&mut self, node: u64) -> Result<String> {

@@ -16,6 +16,7 @@ use std::{
     time::Duration,
 };
 
+use harness::truth::Gap;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio::{
@@ -28,6 +29,7 @@ use tokio::{
 use super::{
     fleet::{self, MODES, Peer, Program},
     store::machine_time_us,
+    truth,
 };
 use crate::{
     Error, Result,
@@ -41,6 +43,9 @@ const PAUSE_MS_MAX: u64 = 1_000;
 
 /// The time for which a client waits. It outlasts the default of `--hold`.
 const PATIENCE: Duration = Duration::from_secs(15);
+
+/// A client goes on after this time without a response. Otherwise a hung request would hide the end of an outage.
+const OVERLAP_AFTER: Duration = Duration::from_secs(2);
 
 /// One in this many clients leaves within [`IMPATIENCE_MS_MAX`], mostly while the service works on its request.
 const LEAVES_ONE_IN: u32 = 20;
@@ -243,19 +248,22 @@ impl Counters {
     pub(super) fn through_agents(setup: &Setup, peers: &[Peer]) -> Result<Self> {
         let check = |history: &History, record: &mut Record| check::check("agents", history, &MODES, record);
         let mut counters = Self::start(setup, "agents", "update through an agent", Box::new(check))?;
-        counters.start_clients(setup, peers, PATIENCE);
+        counters.start_clients(setup, peers, PATIENCE, OVERLAP_AFTER);
         Ok(counters)
     }
 
     /// Starts one client for each agent and each key of its service.
-    fn start_clients(&mut self, setup: &Setup, peers: &[Peer], patience: Duration) {
+    fn start_clients(&mut self, setup: &Setup, peers: &[Peer], patience: Duration, overlap_after: Duration) {
         for peer in peers {
             if let Program::Agent { listen, .. } = &peer.program {
                 for key in super::keys(peer.service) {
-                    let client = self
-                        .journal
-                        .clone()
-                        .run_client(key, peer.name.clone(), listen.clone(), patience);
+                    let client = self.journal.clone().run_client(
+                        key,
+                        peer.name.clone(),
+                        listen.clone(),
+                        patience,
+                        overlap_after,
+                    );
                     self.clients.spawn_on(client, &setup.runtime);
                 }
             }
@@ -267,6 +275,19 @@ impl Counters {
         let mut record = Record::default();
         (self.check)(&self.journal.history.lock(), &mut record);
         record.missing.is_empty()
+    }
+
+    /// Returns the updates that failed. A client that left at once saw no failure.
+    pub(super) fn failures(&self) -> Vec<Gap> {
+        let history = self.journal.history.lock();
+        let failed = history.updates.iter().filter(|update| match update.reply {
+            Reply::Value(_) => false,
+            Reply::Unknown => update.ended_us - update.began_us > 2 * IMPATIENCE_MS_MAX * 1_000,
+            Reply::Status(_) | Reply::NotSent | Reply::Cut => true,
+        });
+        failed
+            .map(|update| truth::gap(&update.key, update.began_us, update.ended_us, false))
+            .collect()
     }
 
     /// Checks the history, and saves it.
@@ -309,14 +330,25 @@ impl Journal {
     }
 
     /// Sends one update after another, and never repeats one.
-    async fn run_client(self, key: String, entry: String, address: String, patience: Duration) -> Infallible {
+    async fn run_client(
+        self,
+        key: String,
+        entry: String,
+        address: String,
+        patience: Duration,
+        overlap_after: Duration,
+    ) -> Infallible {
+        let mut updates = JoinSet::new();
         loop {
             sleep(Duration::from_millis(rand::random_range(0..PAUSE_MS_MAX))).await;
             let patience = match rand::random_ratio(1, LEAVES_ONE_IN) {
                 true => Duration::from_millis(rand::random_range(0..IMPATIENCE_MS_MAX)),
                 false => patience,
             };
-            self.update(&key, &entry, &address, patience).await;
+            while updates.try_join_next().is_some() {}
+            let (journal, key, entry, address) = (self.clone(), key.clone(), entry.clone(), address.clone());
+            updates.spawn(async move { journal.update(&key, &entry, &address, patience).await });
+            drop(timeout(overlap_after, updates.join_next()).await);
         }
     }
 

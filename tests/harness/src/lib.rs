@@ -36,6 +36,7 @@ pub mod shared;
 mod shim;
 pub mod sickness;
 pub mod third_party;
+pub mod truth;
 
 mod clock;
 mod dev_file;

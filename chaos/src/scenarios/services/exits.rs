@@ -3,6 +3,7 @@
 use std::{fs, path::PathBuf, time::Duration};
 
 use api_client::exit_proof::report_exits;
+use harness::truth::FaultClass;
 use rand::seq::IndexedRandom;
 
 use super::{World, keys::Key};
@@ -62,6 +63,7 @@ impl World {
         let key = Key::clone(keys.choose(&mut self.rng).ok_or("no key exists")?);
         self.log_line(format!("{key} crashes its owners"));
         let end = clock::now() + POISON_LASTS;
+        self.record_fault("poisoned-key", FaultClass::Death, Some(0), clock::now()..end);
         while clock::now() < end {
             let members = &self.workload.members;
             if let Some(slot) = members.iter().position(|slot| slot.serves(&key)) {

@@ -8,7 +8,7 @@ use rand::{Rng, seq::IndexedRandom};
 use super::{
     World,
     faults::{Fault, Running},
-    listener::Program,
+    listener::{Program, START_TIMEOUT, STEP_TIMEOUT},
 };
 use crate::world::{
     Result, clock,
@@ -86,6 +86,20 @@ impl World {
         };
         if !effects.is_empty() {
             self.log_line(format!("fault {} hits {victim} for {length:.1?}", fault.name()));
+            let aftermath = match fault {
+                Fault::HungListener => START_TIMEOUT,
+                Fault::RaisingListener | Fault::StuckRequest => STEP_TIMEOUT,
+                _ => Duration::ZERO,
+            };
+            if let Some(class) = fault.class() {
+                let (name, now) = (format!("{} of {victim}", fault.name()), clock::now());
+                self.record_fault(
+                    &name,
+                    class,
+                    fault.hits_peer().then_some(slot),
+                    now..now + length + aftermath,
+                );
+            }
         }
         Ok(effects)
     }

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use api_client::{Client, peer::ShardKey};
+use harness::truth::FaultClass;
 use proto::v1;
 use rand::{
     Rng,
@@ -125,6 +126,29 @@ impl Fault {
         }
     }
 
+    /// Returns `None` for the fault of a router, which keeps no other client from a key.
+    pub fn class(self) -> Option<FaultClass> {
+        Some(match self {
+            Self::Crash | Self::Restart => FaultClass::Death,
+            Self::Stop => FaultClass::HandOver,
+            Self::Freeze | Self::Suspend | Self::Takeover | Self::Isolation => FaultClass::Silence,
+            Self::LostWatch => FaultClass::StaleView,
+            Self::RaisingListener | Self::HungListener | Self::SlowListener | Self::StuckRequest => {
+                FaultClass::Application
+            }
+            Self::RouterFreeze | Self::RouterIsolation => return None,
+            Self::NodeLoss
+            | Self::NodeFreeze
+            | Self::NodeCrawl
+            | Self::HungDisk
+            | Self::SlowDisk
+            | Self::NodeIsolation
+            | Self::ClusterLoss
+            | Self::HoldLeader => FaultClass::ControlPlane,
+            Self::Hold | Self::Loss | Self::Reset => FaultClass::Network,
+        })
+    }
+
     pub fn hits_nodes(self) -> bool {
         self >= Self::NodeLoss
     }
@@ -222,6 +246,12 @@ impl World {
         self.workload.schedule.kinds.clear();
         self.workload.schedule.mover = None;
         self.end_running(|_| true)?;
+        self.record_fault(
+            "moves",
+            FaultClass::HandOver,
+            None,
+            self.workload.schedule.began..clock::now(),
+        );
         self.log_line("all faults have ended".to_owned());
         Ok(())
     }

@@ -27,9 +27,9 @@ const CALL_MAX: Duration = Duration::from_millis(100);
 /// The longest delay of a slow listener's thread, and of its call. Together they stay below the callback timeout.
 const SLOW_MAX: Duration = Duration::from_secs(8);
 /// The default timeout of a move's step. A hung `stop` also ends its peer within this time.
-const STEP_TIMEOUT: Duration = Duration::from_secs(60);
+pub(super) const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 /// A `start` that hangs ends its peer within this time.
-const START_TIMEOUT: Duration = Duration::from_secs(300);
+pub(super) const START_TIMEOUT: Duration = Duration::from_secs(300);
 /// The longest pause between two requests.
 const REQUEST_PAUSE_MAX: Duration = Duration::from_millis(100);
 /// The interval at which a stuck watch checks if it may continue.

@@ -8,7 +8,7 @@ use std::{
 
 use api_client::{
     Peer,
-    peer::{Resizing, ShardKey},
+    peer::{Member, Resizing, ShardKey},
     shards::Token,
 };
 use rand::{Rng, SeedableRng, rngs::StdRng, seq::IndexedRandom};
@@ -35,6 +35,9 @@ const JOIN_MARGIN: Duration = Duration::from_secs(20);
 /// The lease that every fourth peer asks for.
 const SHORT_LEASE: Duration = Duration::from_secs(3);
 
+/// The reason of an exit without an error.
+const CLEAN_EXIT: &str = "exits";
+
 /// The listeners of a run with an elastic namespace. Each process draws one.
 const RESIZINGS: [Resizing; 3] = [Resizing::Call, Resizing::Restart, Resizing::Swap];
 
@@ -51,6 +54,8 @@ pub(super) struct Slot {
     /// The supervisor starts no process before this time.
     pub down_until: Duration,
     starts: usize,
+    /// True if the last process that had joined has left cleanly.
+    has_left: bool,
 }
 
 /// One process of a peer.
@@ -77,6 +82,7 @@ impl Slot {
             instances: Vec::new(),
             down_until: Duration::ZERO,
             starts: 0,
+            has_left: false,
         }
     }
 
@@ -95,6 +101,24 @@ impl Slot {
             let member = instance.program.0.lock().member.clone();
             member.is_some_and(|member| instance.client.enter(|| member.claim_in(&key.namespace, key).is_some()))
         })
+    }
+
+    /// Returns true if one of the slot's processes has joined, is not paused, and passes a test.
+    pub fn responds(&self, test: impl Fn(&Member) -> bool) -> bool {
+        let mut running = self.instances.iter().filter(|instance| instance.client.is_running());
+        running.any(|instance| {
+            let member = instance.program.0.lock().member.clone();
+            member.is_some_and(|member| instance.client.enter(|| test(&member)))
+        })
+    }
+
+    /// Returns true from a clean exit until the next process has joined.
+    pub fn is_stopped(&self) -> bool {
+        self.has_left
+            && self
+                .instances
+                .iter()
+                .all(|instance| instance.program.0.lock().member.is_none())
     }
 
     /// Gives the next process a new name, as a replaced pod has.
@@ -235,7 +259,7 @@ impl World {
                 member.wait().await
             };
             let exit = match run.await {
-                Ok(()) => "exits".to_owned(),
+                Ok(()) => CLEAN_EXIT.to_owned(),
                 Err(error) => format!("exits with {}: {}", error.code(), error.detail()),
             };
             own.0.lock().exit = Some(exit);
@@ -256,6 +280,9 @@ impl World {
         let members = &mut self.workload.members;
         let mut instance = members[slot].instances.remove(index);
         members[slot].down_until = clock::now() + RESTART_DELAY;
+        if instance.program.0.lock().member.is_some() {
+            members[slot].has_left = reason == CLEAN_EXIT;
+        }
         self.log.add_line(clock::now(), format!("{} {reason}", instance.label));
         let spans = &mut self.workload.evidence.ownership;
         instance.recorder.record(spans, Vec::new(), Some(&self.log));

@@ -3,6 +3,7 @@
 //! A seed draws the services and their faults (`plan`). A run starts them (`script`), and has drills for their exit
 //! proofs (`exits`) and for a `sick_leader`. It then injects the faults (`faults`) and `resizes` while the `operator`
 //! acts, and waits for the recovery. The `invariants` judge what peers and routers did (`evidence`).
+//! `truth` compares that with what the operator was told, and has its own `truth_drills`.
 
 mod evidence;
 mod exits;
@@ -19,6 +20,8 @@ mod resizes;
 mod router;
 mod script;
 mod sick_leader;
+mod truth;
+mod truth_drills;
 mod verdicts;
 mod workload;
 
@@ -61,6 +64,8 @@ pub fn run(seed: u64, is_elastic: bool) -> Result<Outcome> {
         world.poison_key()?;
         world.wait_for_reader()?;
         world.wait_until_all_served()?;
+        world.interrupt_service()?;
+        world.deploy_service()?;
         drill = world.sicken_leader()?;
         world.begin_faults(&plan)?;
         script.play(&mut world)?;
@@ -69,6 +74,8 @@ pub fn run(seed: u64, is_elastic: bool) -> Result<Outcome> {
     });
     let progress = world.verdict(&played);
     world.workload.evidence.elections = world.observer.elections.clone();
+    let mut findings = invariants::check(&world.workload.evidence);
+    findings.extend(world.check_truth());
 
     let Services {
         evidence,
@@ -76,7 +83,6 @@ pub fn run(seed: u64, is_elastic: bool) -> Result<Outcome> {
         reads,
         ..
     } = &world.workload;
-    let mut findings = invariants::check(evidence);
     let model = verdicts::check(&mut rng(seed, u64::from_be_bytes(*b"verdicts")))?;
     findings.push(("dead-without-lease", model));
     findings.push(("sick-leader", drill));

@@ -9,6 +9,7 @@ mod routine;
 
 use std::{collections::BTreeSet, fmt, time::Duration};
 
+use harness::truth::FaultClass;
 use rand::{
     Rng,
     rngs::StdRng,
@@ -20,7 +21,7 @@ use self::{
     disasters::Backups,
 };
 use super::{World, faults::Fault, keys::Key};
-use crate::world::{Result, layout::Layout};
+use crate::world::{Result, clock, layout::Layout};
 
 /// The number of attempts at an action among faults, which can spoil it.
 const ATTEMPTS_MAX: usize = 2;
@@ -41,6 +42,14 @@ enum Action {
 }
 
 impl Action {
+    fn class(self) -> FaultClass {
+        match self {
+            Drain | Disable | Recreate => FaultClass::HandOver,
+            PlannedFailover => FaultClass::ControlPlane,
+            Restore | Recover | EmergencyFailover => FaultClass::Rollback,
+        }
+    }
+
     fn name(self) -> &'static str {
         match self {
             Drain => "drain",
@@ -113,7 +122,7 @@ impl Script {
                 backups.take(world)?;
             }
             world.advance_up_to(5)?;
-            let mut has_fired = false;
+            let (began, mut has_fired) = (clock::now(), false);
             for _ in 0..ATTEMPTS_MAX {
                 world.log_line(format!("the operator begins: {step}"));
                 has_fired = step.perform(world, &mut backups)?;
@@ -122,6 +131,7 @@ impl Script {
                 }
             }
             has_fired = has_fired || step.perform_in_calm(world, &mut backups)?;
+            world.record_fault(step.action.name(), step.action.class(), None, began..clock::now());
             world.count_fault(step.action.name(), has_fired);
         }
         Ok(())

@@ -20,6 +20,7 @@ use super::{
     member::Slot,
     plan::Plan,
     router::RouterProcess,
+    truth::Truth,
 };
 use crate::world::{
     Result, clock,
@@ -43,6 +44,7 @@ pub(super) struct Services {
     pub routers: Vec<RouterProcess>,
     pub schedule: Schedule,
     pub evidence: Evidence,
+    pub truth: Truth,
     /// The number of requests that got a claim that was not `believed`.
     pub requests: usize,
     /// The number of reads of the hot key that a reader served.
@@ -87,6 +89,7 @@ impl Services {
                 keys,
                 ..Evidence::default()
             },
+            truth: Truth::default(),
             requests: 0,
             reads: 0,
             resizes: Arc::default(),
@@ -119,6 +122,7 @@ impl Workload for Services {
         }
         let resizes = std::mem::take(&mut *world.workload.resizes.lock());
         resizes.into_iter().for_each(|name| world.count_fault(name, true));
+        world.step_truth()?;
         world.step_faults()
     }
 }

@@ -32,7 +32,7 @@ impl Counters {
         };
         let mut counters = Self::start(setup, "habits", "update of a service with habits", Box::new(check))?;
         counters.journal.history.lock().is_unfenced = true;
-        counters.start_clients(setup, peers, PATIENCE);
+        counters.start_clients(setup, peers, PATIENCE, PATIENCE);
         for peer in peers
             .iter()
             .filter(|peer| peer.habits().is_some_and(|habits| habits.long_polls))

@@ -37,14 +37,16 @@ const PAUSE_PER_ELECTION: Duration = Duration::from_secs(15);
 /// The backups so far, oldest first.
 #[derive(Default)]
 pub(super) struct Backups {
-    files: Vec<Backup>,
+    /// Each with the time at which its download began.
+    files: Vec<(Duration, Backup)>,
     restores: usize,
 }
 
 impl Backups {
     pub fn take(&mut self, world: &mut World) -> Result {
         let end = clock::now() + EFFECT_TIMEOUT;
-        let bytes = loop {
+        let (began, bytes) = loop {
+            let began = clock::now();
             let client = world.client(Host::Operator, Host::Operator.uri(), East)?;
             let download = world.clients.spawn(async move {
                 let stream = client.save_backup(v1::SaveBackupRequest::default(), None).await?;
@@ -56,14 +58,14 @@ impl Backups {
             });
             match world.join(download)? {
                 Err(_) if clock::now() < end => world.advance(Duration::from_secs(1))?,
-                result => break result?,
+                result => break (began, result?),
             }
         };
         let backup = Backup::verify(&bytes)?;
         let position = backup.verified.contents.header.position;
         world.log_line(format!("the operator has a backup at {position}"));
         world.count_fault("backup", true);
-        self.files.push(backup);
+        self.files.push((began, backup));
         Ok(())
     }
 
@@ -77,7 +79,9 @@ impl Backups {
         let index = pick(&mut world.rng, &[0, any]);
         let cluster = *RESTORED_CLUSTERS.get(self.restores).ok_or("no cluster name is left")?;
         let lost = lost_history(world);
-        let epoch = world.restore(East, cluster, &self.files[index], lost)?;
+        let (saved_at, backup) = &self.files[index];
+        let epoch = world.restore(East, cluster, backup, lost)?;
+        world.record_rollback(*saved_at);
         self.restores += 1;
         for (label, is_so) in [
             ("restore-older", index + 1 < self.files.len()),
@@ -103,6 +107,7 @@ pub(super) fn recover(world: &mut World, step: Step) -> Result<bool> {
     let survivor = pick(&mut world.rng, &[leader, any]);
     others.retain(|host| *host != survivor);
     let (before, is_cut_off) = (mesh(world)?.epoch(), world.rng.random_bool(0.8));
+    let cut_at = is_cut_off.then(clock::now);
     if is_cut_off {
         world.cut(&[survivor], &others);
         send_moves(world, survivor, 40)?;
@@ -117,6 +122,7 @@ pub(super) fn recover(world: &mut World, step: Step) -> Result<bool> {
     mend(world, &[survivor], &others);
     let (head, lost) = (mesh(world)?.clone(), lost_history(world));
     let epoch = world.force_single(survivor, lost)?;
+    world.record_rollback(cut_at.unwrap_or_else(clock::now));
     wait_for_leader(world, epoch)?;
     if mesh(world)?.chain_at(head.position().revision) != Some(head.chain()) {
         world.count_fault("recover-with-loss", true);
@@ -196,6 +202,7 @@ pub(super) fn take_over(world: &mut World, step: Step) -> Result<bool> {
     let (from, to) = (world.observer.active(), passive(world)?);
     let (old, mut others) = (world.layout.nodes(from), world.layout.nodes(to));
     world.cut(&old, &others);
+    let cut_at = clock::now();
     step.prepare(world)?;
     send_moves(world, world.leader(from)?.0, 4)?;
     world.advance_up_to(3)?;
@@ -211,6 +218,7 @@ pub(super) fn take_over(world: &mut World, step: Step) -> Result<bool> {
         world.advance(Duration::from_secs(1))?;
     }
     let (epoch, is_promoted) = (mesh(world)?.epoch(), world.observer.active() == to);
+    world.record_rollback(cut_at);
     world.advance_up_to(15)?;
     mend(world, &old, &others);
     world.power_on(&old)?;
