@@ -27,6 +27,7 @@ use crate::{
     rebalancer::{Rebalancer, RebalancerHandle},
     refusals::RefusalLog,
     retention::Retention,
+    serving::{QuorumGap, Serving},
     shards::Shards,
 };
 
@@ -88,6 +89,7 @@ struct SharedState {
     last_checkup: LastCheckup,
     heartbeats: HeartbeatTracker,
     rebalancer: RebalancerHandle,
+    quorum_gap: QuorumGap,
 }
 
 impl Running {
@@ -163,6 +165,7 @@ pub fn start(handle: Handle, config: Config) -> Running {
     let shared = SharedState {
         last_checkup: LastCheckup::default(),
         heartbeats,
+        quorum_gap: QuorumGap::default(),
         rebalancer: RebalancerHandle::new(node.clone(), config.threads, tracker),
     };
     let driver = tokio::spawn(drive(node, config, board.clone(), shared.clone(), stop.clone()));
@@ -242,6 +245,9 @@ async fn drive(node: Node, config: Config, board: StatusBoard, shared: SharedSta
     own.spawn(config.refusals.clone().controller());
     own.spawn(LocalAlarms::default());
     own.spawn(Keys::new(config.signer.clone()));
+    let gaps = shared.quorum_gap.clone().follow(status.clone());
+    let gaps = own.stop.clone().run_until_cancelled_owned(gaps);
+    own.loops.spawn(async { gaps.await.unwrap_or_default() });
     let leads = |status: &raft::Status| status.is_leader().then_some(());
     let cluster = own.run_while(status, leads, |group| start_cluster_loops(group, &config, &shared));
     let mesh = own.run_while(
@@ -271,6 +277,11 @@ fn start_mesh_loops(group: &mut Group, config: &Config, shared: &SharedState) {
     group.spawn(Retention::new());
     group.spawn(Approvals::new());
     group.spawn(Joins::new());
+    group.spawn(Serving::new(
+        shared.heartbeats.clone(),
+        shared.quorum_gap.clone(),
+        config.threads,
+    ));
     group.spawn(Checkpoint::new(config.checkpoints, config.signer.clone()));
 }
 

@@ -24,6 +24,7 @@ mod presence;
 mod rebalancer;
 mod refusals;
 mod retention;
+mod serving;
 mod shards;
 #[cfg(test)]
 mod world;

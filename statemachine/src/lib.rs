@@ -12,6 +12,7 @@ pub mod load;
 pub mod plan;
 pub mod presence;
 pub mod rebalance;
+pub mod serving;
 pub mod strategy;
 
 mod apply;

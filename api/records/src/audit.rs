@@ -241,6 +241,7 @@ pub fn record(record: &Record) -> Option<v1::audit_record::Record> {
         | Record::Certificate(_)
         | Record::Session(_)
         | Record::Revocation(_)
+        | Record::Observations(_)
         | Record::PlanBody(_) => {
             return None;
         }

@@ -32,6 +32,7 @@ pub fn shard(shard: &Shard) -> v1::Shard {
         range: shard.range.map(hash_range),
         readers: shard.readers.iter().map(ToString::to_string).collect(),
         reader_endpoints: Vec::new(),
+        serving: None,
         version: meta.version,
         etag: meta.etag().to_string(),
         created_revision: meta.created.revision.0,

@@ -19,6 +19,7 @@ use statemachine::{
     presence::{HeartbeatState, MassSilence, PeerAhead, PeersAhead, ReplicatedHealth, Report},
     rebalance::control::Explanation,
     record::PlanBody,
+    serving::Live,
 };
 use tokio::time::Instant;
 
@@ -94,6 +95,9 @@ pub trait Presence: Send + Sync + 'static {
 
     /// Returns the shards that fail on their peers or crash them. Empty unless this node leads.
     fn troubles(&self) -> Vec<Trouble>;
+
+    /// Returns the latest observations of outages and requests, if this node leads.
+    fn live(&self) -> Option<Arc<Live>>;
 }
 
 /// The result of a heartbeat.

@@ -15,6 +15,7 @@ use statemachine::{
         ReplicatedHealth, Report, Reports, Table, Terms,
     },
     record::{Health, Record},
+    serving::Live,
 };
 use tokio::sync::Notify;
 
@@ -38,6 +39,8 @@ struct Inner {
     failing: BTreeSet<PeerId>,
     /// The latest list of the shards loop.
     troubles: Vec<Trouble>,
+    /// The latest result of the serving loop.
+    live: Option<Arc<Live>>,
     /// Number of transitions into each health state since the process started.
     transitions: BTreeMap<Health, u64>,
     peer_condition_signal: Arc<Notify>,
@@ -229,6 +232,20 @@ impl HeartbeatTracker {
 
     pub(crate) fn set_troubles(&self, troubles: Vec<Trouble>) {
         self.0.lock().troubles = troubles;
+    }
+
+    /// Returns the latest observations, if this node leads.
+    #[must_use]
+    pub fn live(&self) -> Option<Arc<Live>> {
+        self.0.lock().live.clone()
+    }
+
+    pub(crate) fn set_live(&self, live: Option<Arc<Live>>) {
+        self.0.lock().live = live;
+    }
+
+    pub(crate) fn are_leases_paused(&self) -> bool {
+        self.0.lock().table.as_ref().is_some_and(Table::is_paused)
     }
 
     /// Returns the number of transitions into each health state since the process started.

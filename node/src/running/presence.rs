@@ -1,9 +1,11 @@
 //! Passes heartbeats from the API to the leader's presence loop.
 
+use std::sync::Arc;
+
 use api_server::ports::{self, HeartbeatLease};
 use controllers::HeartbeatTracker;
 use statemachine::presence::{HeartbeatState, MassSilence, PeerAhead, PeersAhead, ReplicatedHealth, Report};
-use statemachine::{MeshState, PeerId, load::Loads, plan::shard_troubles::Trouble};
+use statemachine::{MeshState, PeerId, load::Loads, plan::shard_troubles::Trouble, serving::Live};
 
 /// The API's port to this node's view of peer heartbeats.
 pub struct Presence(pub HeartbeatTracker);
@@ -40,6 +42,10 @@ impl ports::Presence for Presence {
 
     fn mass_silence(&self) -> Option<MassSilence> {
         self.0.mass_silence()
+    }
+
+    fn live(&self) -> Option<Arc<Live>> {
+        self.0.live()
     }
 
     fn troubles(&self) -> Vec<Trouble> {

@@ -76,6 +76,20 @@ impl MassSilence {
         too_many.then_some(Self { silent, total })
     }
 
+    /// Returns each service that is in mass silence according to the replicated health.
+    pub fn by_service(mesh: &MeshState) -> impl Iterator<Item = (Option<&ServiceId>, Self)> {
+        let mut services = BTreeMap::<_, (u64, u64)>::new();
+        for (_, service, stored) in ReplicatedHealth::all(mesh).filter(|(.., stored)| !stored.departing) {
+            let (silent, total) = services.entry(service).or_default();
+            *silent += u64::from(stored.health == Health::Suspect);
+            *total += u64::from(matches!(stored.health, Health::Alive | Health::Suspect));
+        }
+        let percent_max = mesh.settings().presence_silent_percent_max;
+        services
+            .into_iter()
+            .filter_map(move |(service, (silent, total))| Some((service, Self::detect(silent, total, percent_max)?)))
+    }
+
     pub(super) fn sum(all: impl Iterator<Item = Self>) -> Option<Self> {
         all.reduce(|sum, one| Self {
             silent: sum.silent + one.silent,
@@ -107,26 +121,17 @@ impl Census {
     #[must_use]
     pub fn of(mesh: &MeshState) -> Self {
         let mut census = Self::default();
-        let mut services = BTreeMap::<_, (u64, u64)>::new();
-        for (_, service, stored) in ReplicatedHealth::all(mesh) {
-            let (silent, total) = services.entry(service).or_default();
-            let stays = u64::from(!stored.departing);
-            match stored.health {
+        for peer in mesh.peers_after(None) {
+            match peer.health {
                 Health::Unknown => census.unknown += 1,
-                Health::Alive => {
-                    census.alive += 1;
-                    *total += stays;
-                }
-                Health::Suspect => {
-                    census.suspect += 1;
-                    *total += stays;
-                    *silent += stays;
-                }
+                Health::Alive => census.alive += 1,
+                Health::Suspect => census.suspect += 1,
                 Health::Dead => census.dead += 1,
             }
         }
-        let detect = |(silent, total)| MassSilence::detect(silent, total, mesh.settings().presence_silent_percent_max);
-        census.mass_silence = MassSilence::sum(services.into_values().filter_map(detect));
+        if census.suspect > 0 {
+            census.mass_silence = MassSilence::sum(MassSilence::by_service(mesh).map(|(_, silence)| silence));
+        }
         // If no peer sends heartbeats, the data plane does not use them, and silence means nothing.
         let uses_heartbeats = census.alive + census.suspect + census.dead > 0;
         let is_silent = |health| match health {

@@ -39,8 +39,8 @@ pub use feed::{HealthChanges, HealthFeed};
 pub use heartbeat::{HeartbeatState, Reports};
 pub use ranges::{RANGE_LOADS_MAX, RANGE_OCTILES_MAX, RangeLoad, RangeReport};
 pub use report::{
-    Condition, FAILURE_CHARS_MAX, FAILURES_MAX, HOTTEST_MAX, HotShard, Report, ShardCall, ShardFailure, TELEMETRY_MAX,
-    TELEMETRY_NAME_BYTES_MAX,
+    Condition, FAILURE_CHARS_MAX, FAILURES_MAX, HOTTEST_MAX, HotShard, Obstacle, ObstacleKind, Report, RequestCounts,
+    ShardCall, ShardFailure, TELEMETRY_MAX, TELEMETRY_NAME_BYTES_MAX,
 };
 use statemachine_rules::is_planted;
 pub use terms::{SUCCESSOR_INTERVAL_MS, Terms};
@@ -157,6 +157,12 @@ impl Table {
     #[must_use]
     pub fn peers_ahead(&self) -> &PeersAhead {
         &self.ahead
+    }
+
+    /// Returns true while no lease is granted, because those of a lost history may still be valid.
+    #[must_use]
+    pub fn is_paused(&self) -> bool {
+        self.outstanding.has_lost
     }
 
     /// Returns the parameters of failure detection.

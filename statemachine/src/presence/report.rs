@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 pub use statemachine_rules::{FAILURE_CHARS_MAX, FAILURES_MAX, HOTTEST_MAX};
 
 use super::ranges::RangeLoad;
-use crate::{ClusterId, Revision, record::ShardId};
+use crate::{ClusterId, NamespaceId, PeerId, Revision, record::ShardId};
 
 /// Maximum number of telemetry values in a report.
 pub const TELEMETRY_MAX: usize = 32;
@@ -68,6 +68,51 @@ pub struct ShardFailure {
     pub error: String,
 }
 
+/// The requests of one process since its start.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
+pub struct RequestCounts {
+    /// The requests that have ended.
+    pub ended: u64,
+    /// Those of them that failed.
+    pub failed: u64,
+    /// The recent 99th percentile of the time to a response, in microseconds.
+    pub latency_p99_us: u32,
+}
+
+/// The kind of an [`Obstacle`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum ObstacleKind {
+    /// The peer's lease has expired.
+    NoLease,
+    /// It has not finished starting the shards.
+    Starting,
+    /// All requests for the shards fail or hang.
+    Failing,
+    /// It cannot connect to this peer.
+    Unreachable(PeerId),
+    /// A move waits for running work, and the shards are still served.
+    Draining,
+    /// A move waits, and new requests wait too.
+    Holding,
+}
+
+/// Something that keeps clients from keys or delays a move, and that only a peer can see.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Obstacle {
+    /// Its kind.
+    pub kind: ObstacleKind,
+    /// None for all namespaces.
+    pub namespace: Option<NamespaceId>,
+    /// Empty for all shards that the peer owns.
+    pub shards: Vec<u32>,
+    /// The time from its start to the heartbeat.
+    pub age_ms: u64,
+    /// Its whole length; none while it lasts.
+    pub lasted_ms: Option<u64>,
+    /// The peer's words; at most [`FAILURE_CHARS_MAX`] characters.
+    pub detail: String,
+}
+
 /// The data that a peer reports with a heartbeat.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
 pub struct Report {
@@ -91,4 +136,8 @@ pub struct Report {
     pub failures: Vec<ShardFailure>,
     /// The result of [`RangeLoad::keep_valid`]. The leader moves it to [`super::HeartbeatState::ranges`].
     pub range_loads: Vec<RangeLoad>,
+    /// None if the peer counts no requests.
+    pub requests: Option<RequestCounts>,
+    /// Its running and recent obstacles.
+    pub obstacles: Vec<Obstacle>,
 }

@@ -139,7 +139,7 @@ impl MeshState {
         })
     }
 
-    fn numbered(&self, namespace: &NamespaceId, index: u32) -> Option<&Shard> {
+    pub(crate) fn numbered(&self, namespace: &NamespaceId, index: u32) -> Option<&Shard> {
         let namespace = namespace.clone();
         self.shard(&ShardId { namespace, index })
     }

@@ -50,6 +50,7 @@ impl MeshState {
                 .get(&Hash::parse(id)?)
                 .map(|row| Record::Session(row.record.clone())),
             Kind::Revocation => Some(Record::Revocation(self.revocations.get(id)?.record.clone())),
+            Kind::Observations => Some(Record::Observations(self.shards.observations.get(id)?.record.clone())),
             Kind::Namespace => {
                 let row = self.shards.namespaces.get(id);
                 row.map(|row| Record::Namespace(row.record.clone()))
@@ -116,6 +117,7 @@ impl MeshState {
             Kind::Approval => self.approvals.remove(id),
             Kind::Session => self.sessions.remove(&Hash::parse(id)?).map(|row| row.hash),
             Kind::Revocation => self.revocations.remove(id).map(|row| row.hash),
+            Kind::Observations => self.shards.observations.remove(id).map(|row| row.hash),
             Kind::Namespace => self.shards.namespaces.remove(id).map(|row| row.hash),
             Kind::Shard => {
                 let id = id.parse().ok()?;
@@ -169,6 +171,10 @@ impl MeshState {
                 .revocations
                 .insert(record.subject.clone(), Row { record, hash })
                 .map(|row| row.hash),
+            Record::Observations(record) => {
+                let all = &mut self.shards.observations;
+                Some(all.insert(record.namespace.clone(), Row { record, hash })?.hash)
+            }
             Record::Namespace(record) => {
                 let namespaces = &mut self.shards.namespaces;
                 namespaces

@@ -15,6 +15,8 @@ pub(super) struct Services {
     all: OrdMap<ServiceId, Service>,
     /// The number of joined peers of all services.
     joined: u64,
+    /// The number of peers that have sent a heartbeat, registered ones included.
+    heard: u64,
     /// Peers with inherited shards that are not fenced yet.
     unfenced: OrdSet<PeerId>,
     /// Crashed peers that keep their shards for a successor, by the mesh time at which that ends.
@@ -33,6 +35,7 @@ struct Service {
 
 impl Services {
     fn add(&mut self, peer: &Arc<Peer>) {
+        self.heard += u64::from(peer.health != Health::Unknown);
         let Some(joined) = &peer.joined else { return };
         let service = self.all.entry(joined.service.clone()).or_default();
         self.joined += 1;
@@ -54,6 +57,7 @@ impl Services {
     }
 
     fn remove(&mut self, peer: &Peer) {
+        self.heard -= u64::from(peer.health != Health::Unknown);
         let Some(id) = peer.service() else { return };
         let Some(service) = self.all.get_mut(id) else { return };
         self.joined -= 1;
@@ -129,8 +133,50 @@ impl MeshState {
             .map_or(0, |service| service.peers.len() as u64)
     }
 
+    /// Returns true if any peer has joined or has sent a heartbeat.
+    pub(crate) fn uses_heartbeats(&self) -> bool {
+        self.services.heard + self.services.joined > 0
+    }
+
+    /// Returns the peers that joined a service, in order of id.
+    pub fn peers_of<'a>(&'a self, service: &str) -> impl Iterator<Item = &'a Peer> + use<'a> {
+        let service = self.services.all.get(service).into_iter();
+        service.flat_map(|service| service.peers.values().map(|peer| &**peer))
+    }
+
+    /// Returns true if no peer of a service runs, and the last one left cleanly.
+    #[must_use]
+    pub fn is_service_stopped(&self, service: &str) -> bool {
+        self.stopped_wall_ms(service).is_some()
+    }
+
+    /// Returns the time at which the last peer of a stopped service left.
+    pub(crate) fn stopped_wall_ms(&self, service: &str) -> Option<u64> {
+        let last = self.last_peer(service).filter(|peer| peer.is_stopped())?;
+        Some(last.meta.changed_wall_ms)
+    }
+
+    /// Returns the join of a service's oldest process, or of its last one if none runs. `None` if the service is stopped.
+    pub(crate) fn running_since_wall_ms(&self, service: &str) -> Option<u64> {
+        let joined_ms = |peer: &Peer| peer.joined.as_ref().map(|joined| joined.at.wall_ms);
+        match self.last_peer(service) {
+            Some(last) => joined_ms(last).filter(|_| !last.is_stopped()),
+            None => self
+                .peers_of(service)
+                .filter(|peer| peer.health != Health::Dead)
+                .filter_map(joined_ms)
+                .min(),
+        }
+    }
+
+    /// Returns the peer that ended last, if all peers of the service are dead.
+    fn last_peer(&self, service: &str) -> Option<&Peer> {
+        let Service { peers, dead, .. } = self.services.all.get(service)?;
+        self.peer(&dead.get_max().filter(|_| dead.len() == peers.len())?.1)
+    }
+
     /// Returns, in order of id, the peers that [`Namespace::allows_service_of`] accepts.
-    pub(crate) fn peers_allowed_in<'a>(&'a self, namespace: &Namespace) -> impl Iterator<Item = &'a Peer> {
+    pub fn peers_allowed_in<'a>(&'a self, namespace: &Namespace) -> impl Iterator<Item = &'a Peer> {
         // Registered peers have no index, so that their writes stay cheap.
         let has_registered = namespace.service.is_none() && self.peer_count() > self.services.joined;
         let all = has_registered.then(|| self.peers_after(None)).into_iter().flatten();

@@ -7,7 +7,7 @@ use imbl::{OrdMap, OrdSet};
 use super::{MeshState, Row, by_peer::ByPeer, ranges::Ranges};
 use crate::{
     Hash, NamespaceId, PeerId,
-    record::{FencingToken, Namespace, Shard, ShardId, ShardStatus},
+    record::{FencingToken, Namespace, Observations, Shard, ShardId, ShardStatus},
     selector::Selector,
 };
 
@@ -16,6 +16,7 @@ use crate::{
 pub(super) struct Shards {
     pub(super) namespaces: OrdMap<NamespaceId, Row<Namespace>>,
     pub(super) all: OrdMap<ShardId, Row<Shard>>,
+    pub(super) observations: OrdMap<NamespaceId, Row<Observations>>,
     owned: ByPeer,
     replicated: ByPeer,
     read: ByPeer,
@@ -24,6 +25,7 @@ pub(super) struct Shards {
     /// Moving shards, by target peer.
     moving: ByPeer,
     unowned: OrdSet<ShardId>,
+    disabled: OrdSet<ShardId>,
     /// Number of shards in each status.
     statuses: OrdMap<ShardStatus, u64>,
     /// Number of placed replicas per namespace.
@@ -57,6 +59,9 @@ impl Shards {
             self.read.insert(reader, id);
             self.with_readers.insert(id.clone());
         }
+        if shard.status == ShardStatus::Disabled {
+            self.disabled.insert(id.clone());
+        }
         self.ranges.insert(shard);
         self.update_replica_count(&id.namespace, |count| count.saturating_add(shard.replicas.len() as u64));
         *self.statuses.entry(shard.status).or_default() += 1;
@@ -79,6 +84,9 @@ impl Shards {
         for reader in &before.readers {
             self.read.remove(reader, id);
             self.with_readers.remove(id);
+        }
+        if before.status == ShardStatus::Disabled {
+            self.disabled.remove(id);
         }
         self.ranges.remove(&before);
         self.update_replica_count(&id.namespace, |count| {
@@ -115,6 +123,7 @@ impl Shards {
             && derived.ranges == self.ranges
             && derived.moving == self.moving
             && derived.unowned == self.unowned
+            && derived.disabled == self.disabled
             && derived.statuses == self.statuses
             && derived.replica_counts == self.replica_counts
     }
@@ -255,6 +264,30 @@ impl MeshState {
     /// Returns the shards without an owner, in order.
     pub fn unowned_shards(&self) -> impl Iterator<Item = &ShardId> {
         self.shards.unowned.iter()
+    }
+
+    /// Returns the disabled shards, in order.
+    pub(crate) fn disabled_shards(&self) -> impl Iterator<Item = &Shard> {
+        self.shards.disabled.iter().filter_map(|id| self.shard(id))
+    }
+
+    /// Returns the namespaces in which a peer owns a shard. It reads one shard of each.
+    pub(crate) fn owned_namespaces<'a>(&'a self, peer: &'a PeerId) -> impl Iterator<Item = &'a Namespace> {
+        let first = self.owned_by(peer).next().map(|id| id.namespace.clone());
+        let ids = std::iter::successors(first, |namespace| {
+            let end = ShardId {
+                namespace: namespace.clone(),
+                index: u32::MAX,
+            };
+            Some(self.shards.owned.shards_of(peer, Some(&end)).next()?.namespace.clone())
+        });
+        ids.filter_map(|id| self.namespace(&id))
+    }
+
+    /// Returns the replicated observations of a namespace.
+    #[must_use]
+    pub fn observations(&self, id: &NamespaceId) -> Option<&Arc<Observations>> {
+        self.shards.observations.get(id).map(|row| &row.record)
     }
 
     /// Returns a namespace's under-replicated shards. If there are any, it iterates over all of the namespace's shards.

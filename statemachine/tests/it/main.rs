@@ -27,6 +27,7 @@ mod rejection_samples;
 mod reshape;
 mod revocations;
 mod room;
+mod serving;
 mod sessions;
 mod shards;
 mod strategies;

@@ -60,7 +60,7 @@ pub fn create(shards: u32, replicas: u32, hand_off: HandOff) -> Command {
 }
 
 /// Returns the controller's next batch for the namespace.
-fn shape(world: &World, operation: &OperationId, most: usize) -> Command {
+pub fn shape(world: &World, operation: &OperationId, most: usize) -> Command {
     let mesh = &world.state.mesh;
     let namespace = mesh.namespace(&orders()).unwrap();
     let done = mesh.operation(operation).unwrap().done;
@@ -91,7 +91,7 @@ fn delete(forced: bool) -> Command {
 }
 
 /// Returns the namespace's running operation.
-fn under_way(world: &World) -> OperationId {
+pub fn under_way(world: &World) -> OperationId {
     let namespace = world.state.mesh.namespace(&orders()).unwrap();
     namespace.operation.clone().unwrap()
 }

@@ -355,16 +355,16 @@ fn status_is_unhealthy_while_shards_stay_unserved_unless_they_are_disabled() {
 
     create(&mesh, "absent --service absent");
     let unserved = |count: usize| {
-        let status = until_unhealthy(&mesh, &["SHARDS_UNSERVED"]);
-        (status["shards"]["unserved"] == count).then(|| status["findings"][0]["detail"].to_string())
+        let status = until_unhealthy(&mesh, &["SHARDS_UNSERVED"; 2]);
+        (status["shards"]["unserved"] == count).then(|| status["findings"].to_string())
     };
     let detail = wait_for(SOON * 2, "unserved shards", || unserved(2 * SHARDS - 1)).unwrap();
     assert!(
-        detail.contains("8 without an owner, such as absent/0; 7 owned by silent"),
+        detail.contains("8 no_owner, such as absent/0") && detail.contains("7 owner_"),
         "{detail}"
     );
     let words = mesh.mesh(["status"]).expect_code(1).unwrap().stdout;
-    assert!(words.contains("UNHEALTHY: 15 shards unserved for over"), "{words}");
+    assert!(words.contains("UNHEALTHY: 8 shards of absent unserved for"), "{words}");
 
     let pod = Pod::start(join(&mesh, 2));
     wait_for_shards(&pod.member, SHARDS - 1);

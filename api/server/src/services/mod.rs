@@ -1,6 +1,7 @@
 //! The services of the contract. Each RPC is implemented once; REST calls the same code.
 
 mod approvals;
+mod attribution;
 mod audit;
 mod auth;
 mod backup;
@@ -16,7 +17,9 @@ pub(crate) mod peers;
 mod presence;
 mod rebalance;
 mod regions;
+mod serving;
 mod shards;
+mod why;
 
 use std::{future::Future, sync::Arc};
 
@@ -46,7 +49,8 @@ pub(crate) struct Api {
     /// Cache of encoded shard pages.
     pages: shards::PageCache,
     peer_counts: cluster::peer_counts::PeerCountCache,
-    observations: findings::Observations,
+    findings: findings::Memory,
+    trends: serving::Trends,
     /// Limits concurrent node reports, because each reads the disk.
     reports: Arc<Semaphore>,
     /// Limits concurrent simulations and reshapings, because each occupies a CPU.
@@ -88,7 +92,8 @@ impl Api {
         Self {
             pages: shards::PageCache::new(core.config.limits.kept_pages_bytes_max),
             peer_counts: cluster::peer_counts::PeerCountCache::default(),
-            observations: findings::Observations::start(&core),
+            findings: findings::Memory::start(&core),
+            trends: serving::Trends::default(),
             core,
             watches,
             reports: Arc::new(Semaphore::new(cluster::node::REPORTS_AT_ONCE)),

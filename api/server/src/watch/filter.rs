@@ -284,6 +284,7 @@ impl WatchFilter {
             | Record::Checkpoint(_)
             | Record::Certificate(_)
             | Record::Revocation(_)
+            | Record::Observations(_)
             | Record::Session(_) => true,
         }
     }

@@ -62,6 +62,7 @@ impl SnapshotCursor {
                 | Kind::Checkpoint
                 | Kind::Certificate
                 | Kind::Session
+                | Kind::Observations
                 | Kind::Revocation,
             )
             | None => Self::End,

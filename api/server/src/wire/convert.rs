@@ -1,7 +1,11 @@
 //! Converts records to the messages of the contract.
 
 use proto::v1;
-use statemachine::{Epoch, MeshState, NamespaceId, PeerId, Record, record::Shard};
+use statemachine::{
+    Epoch, MeshState, NamespaceId, PeerId, Record,
+    record::Shard,
+    serving::{Outage, State},
+};
 
 pub(crate) use api_records::{
     approval, audit, change, checked_duration, checkpoint, choice, cluster, cluster_phase, config, duration, guardrail,
@@ -16,6 +20,24 @@ pub(crate) fn shard_in_epoch(found: &Shard, epoch: Epoch) -> v1::Shard {
         token.mesh_epoch = epoch.0;
     }
     message
+}
+
+/// Converts a shard's outage. `None` means that it is served.
+pub(crate) fn serving(outage: Option<&Outage>) -> v1::Serving {
+    let state = match outage.map(|outage| outage.state) {
+        None => v1::serving::State::Served,
+        Some(State::Uncertain) => v1::serving::State::Uncertain,
+        Some(State::Unserved) => v1::serving::State::Unserved,
+        Some(State::Stopped) => v1::serving::State::Stopped,
+    };
+    let peer = outage.and_then(|outage| outage.peer.as_ref());
+    v1::Serving {
+        state: state.into(),
+        since: outage.map(|outage| time(outage.since_ms)),
+        cause: outage.map_or("", |outage| outage.cause.as_str()).to_owned(),
+        detail: outage.map(Outage::describe).unwrap_or_default(),
+        peer: peer.map(ToString::to_string).unwrap_or_default(),
+    }
 }
 
 /// Returns the endpoints of a peer; empty if there is no such peer.

@@ -167,6 +167,10 @@ impl Presence for TestPresence {
         None
     }
 
+    fn live(&self) -> Option<Arc<statemachine::serving::Live>> {
+        None
+    }
+
     fn troubles(&self) -> Vec<statemachine::plan::shard_troubles::Trouble> {
         Vec::new()
     }

@@ -195,7 +195,13 @@ fn prune_approvals(view: &View<'_>) -> Effects {
 /// Returns true for kinds whose deletion only enforces retention, and is not part of the requested change.
 fn is_housekeeping(kind: Kind) -> bool {
     match kind {
-        Kind::Operation | Kind::Checkpoint | Kind::Approval | Kind::Session | Kind::Plan | Kind::PlanBody => true,
+        Kind::Operation
+        | Kind::Checkpoint
+        | Kind::Approval
+        | Kind::Session
+        | Kind::Plan
+        | Kind::PlanBody
+        | Kind::Observations => true,
         Kind::Mesh
         | Kind::Peer
         | Kind::Cluster

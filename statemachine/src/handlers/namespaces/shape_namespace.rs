@@ -152,6 +152,10 @@ impl Handler for ShapeNamespace {
                     effects = effects
                         .delete(Kind::Namespace, id.as_str())
                         .event(Event::NamespaceDeleted(id.clone()));
+                    let observed = view.mesh.observations(id);
+                    effects
+                        .deletes
+                        .extend(observed.map(|_| (Kind::Observations, id.to_string())));
                 }
                 None
             }

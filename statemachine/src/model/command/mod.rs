@@ -113,6 +113,8 @@ macro_rules! with_commands {
             SplitShard,
             MergeShards,
             SetReaders,
+            // Feature level 5.
+            ObserveServing,
         }
     };
 }

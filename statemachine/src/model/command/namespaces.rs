@@ -1,10 +1,12 @@
 //! Commands that create, change and delete namespaces.
 
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    NamespaceId, OperationId, PeerId, ServiceId,
-    model::kinds::{Elastic, NamespacePolicy, NamespaceSpec, Ownership, RebalancePolicy, ReshapeTarget},
+    NamespaceId, OperationId, PeerId, Revision, ServiceId,
+    model::kinds::{Elastic, NamespacePolicy, NamespaceSpec, Observations, Ownership, RebalancePolicy, ReshapeTarget},
 };
 
 /// Creates a namespace, and starts an operation that creates its shards.
@@ -139,4 +141,13 @@ pub struct AdvanceReshape {
     pub done: u32,
     /// True if the step is finished.
     pub over: bool,
+}
+
+/// Replaces the leader's observations of a namespace.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ObserveServing {
+    /// The new record.
+    pub observed: Arc<Observations>,
+    /// The revision that created the namespace. A later namespace of that name is left unchanged.
+    pub created: Revision,
 }

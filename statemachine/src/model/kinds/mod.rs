@@ -10,6 +10,7 @@ mod guardrail;
 mod joined;
 mod mesh;
 mod namespace;
+mod observations;
 mod operation;
 mod peer;
 mod plan;
@@ -42,6 +43,7 @@ pub use self::{
         Elastic, HandOff, Namespace, NamespacePhase, NamespacePolicy, NamespaceSpec, Ownership, ReshapeTarget,
         StrategyKind,
     },
+    observations::{Cause, Observation, Observations, OutageStart, PastOutage},
     operation::{
         Deadline, Operation, OperationKind, OperationOptions, OperationState, Phase, SelectedPeer, SelectedState,
         Selection, Step,
@@ -123,6 +125,8 @@ pub enum Kind {
     Topology = 15,
     /// The revocation of a subject's credentials.
     Revocation = 16,
+    /// The leader's observations of a namespace.
+    Observations = 17,
 }
 
 impl Kind {
@@ -146,6 +150,7 @@ impl Kind {
             Self::Rebalancer => "rebalancer",
             Self::Topology => "topology",
             Self::Revocation => "revocation",
+            Self::Observations => "observations",
         }
     }
 }

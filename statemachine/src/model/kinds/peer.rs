@@ -164,6 +164,14 @@ impl Peer {
         }
     }
 
+    /// Returns true if its process has left cleanly.
+    #[must_use]
+    pub fn is_stopped(&self) -> bool {
+        self.joined
+            .as_ref()
+            .is_some_and(|joined| joined.has_left() && !joined.recovery.has_crashed)
+    }
+
     /// Returns true if the peer has joined and is not alive yet. It has never held a lease.
     #[must_use]
     pub fn is_starting(&self) -> bool {

@@ -57,6 +57,8 @@ pub enum Record {
     Topology(Arc<Topology>),
     /// The revocation of a subject's credentials.
     Revocation(Arc<Revocation>),
+    /// The leader's observations of a namespace.
+    Observations(Arc<Observations>),
 }
 
 impl Record {
@@ -80,6 +82,7 @@ impl Record {
             Self::Rebalancer(_) => Kind::Rebalancer,
             Self::Topology(_) => Kind::Topology,
             Self::Revocation(_) => Kind::Revocation,
+            Self::Observations(_) => Kind::Observations,
         }
     }
 
@@ -103,6 +106,7 @@ impl Record {
             Self::Rebalancer(_) => Rebalancer::ID.to_owned(),
             Self::Topology(_) => Topology::ID.to_owned(),
             Self::Revocation(revocation) => revocation.subject.clone(),
+            Self::Observations(observed) => observed.namespace.to_string(),
         }
     }
 
@@ -126,6 +130,7 @@ impl Record {
             Self::Rebalancer(record) => &record.meta,
             Self::Topology(record) => &record.meta,
             Self::Revocation(record) => &record.meta,
+            Self::Observations(record) => &record.meta,
         }
     }
 
@@ -147,6 +152,7 @@ impl Record {
             Self::Rebalancer(record) => Arc::make_mut(record).meta = meta,
             Self::Topology(record) => Arc::make_mut(record).meta = meta,
             Self::Revocation(record) => Arc::make_mut(record).meta = meta,
+            Self::Observations(record) => Arc::make_mut(record).meta = meta,
         }
     }
 

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Approval, Certificate, Checkpoint, Cluster, Config, Elastic, HashRange, JoinedProcess, Mesh, Namespace, Operation,
-    OperationOptions, Ownership, Peer, Plan, PlanBodyRecord, RebalancePolicy, Rebalancer, Record, Recovery, Revocation,
-    Session, Shard, Topology,
+    Approval, Certificate, Checkpoint, Cluster, Config, Elastic, HashRange, JoinedProcess, Mesh, Namespace,
+    Observations, Operation, OperationOptions, Ownership, Peer, Plan, PlanBodyRecord, RebalancePolicy, Rebalancer,
+    Record, Recovery, Revocation, Session, Shard, Topology,
 };
 use crate::{PeerId, ServiceId};
 
@@ -68,6 +68,8 @@ pub(super) enum Stored {
     NamespaceElastic(Arc<Namespace>, RebalancePolicy, Option<ServiceId>, Ownership, Elastic),
     /// Level 4: a shard with [`Shard::balanced_ms`], [`Shard::range`] and [`Shard::readers`].
     ShardWithRange(Arc<Shard>, Option<u64>, (u64, u64), Vec<PeerId>),
+    /// Level 5.
+    Observations(Arc<Observations>),
 }
 
 impl From<Record> for Stored {
@@ -133,6 +135,7 @@ impl From<Record> for Stored {
             Record::Rebalancer(record) => Self::Rebalancer(record),
             Record::Topology(record) => Self::Topology(record),
             Record::Revocation(record) => Self::Revocation(record),
+            Record::Observations(record) => Self::Observations(record),
         }
     }
 }
@@ -176,6 +179,7 @@ impl TryFrom<Stored> for Record {
             Stored::Rebalancer(record) => Self::Rebalancer(record),
             Stored::Topology(record) => Self::Topology(record),
             Stored::Revocation(record) => Self::Revocation(record),
+            Stored::Observations(record) => Self::Observations(record),
             Stored::ConfigWithWitness(mut record, witness) => {
                 Arc::make_mut(&mut record).witness = Some(witness);
                 Self::Config(record)

@@ -42,7 +42,7 @@ pub fn until_unhealthy(mesh: &Mesh, expected: &[&str]) -> Value {
     });
     assert!(found.is_ok() && status["health"] == "unhealthy", "{status}");
     for name in expected {
-        let line = format!("meshkit_finding{{name=\"{name}\",severity=\"critical\"}} 1");
+        let line = format!("meshkit_finding{{name=\"{name}\",severity=\"critical\",");
         assert!(
             has_metric(mesh, status["answeredBy"].as_u64().unwrap(), &line),
             "{line}"

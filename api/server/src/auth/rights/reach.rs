@@ -22,6 +22,12 @@ impl Reach {
         Self(Some(limits))
     }
 
+    /// Narrows the reach to one service. Returns `None` if it lacks that service.
+    pub(crate) fn only_service(&self, id: &ServiceId) -> Option<Self> {
+        self.has_service(id.as_str())
+            .then(|| Self::within(vec![Limit::Service(id.clone())]))
+    }
+
     pub(crate) fn is_limited(&self) -> bool {
         self.0.is_some()
     }
@@ -131,6 +137,7 @@ impl Reach {
             | Record::Checkpoint(_)
             | Record::Certificate(_)
             | Record::Session(_)
+            | Record::Observations(_)
             | Record::Revocation(_) => !self.is_limited(),
         }
     }

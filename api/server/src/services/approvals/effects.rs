@@ -135,6 +135,7 @@ fn flatten_record(record: &Record) -> BTreeMap<String, String> {
         | Record::Certificate(_)
         | Record::Approval(_)
         | Record::Session(_)
+        | Record::Observations(_)
         | Record::Topology(_)
         | Record::Plan(_)
         | Record::PlanBody(_)

@@ -6,6 +6,7 @@ mod services;
 mod shards;
 
 use std::{
+    collections::BTreeSet,
     fmt,
     sync::{Arc, Weak},
     time::Duration,
@@ -18,7 +19,12 @@ use prometheus_client::{
     metrics::{MetricType, gauge::ConstGauge},
 };
 use proto::v1::{self, status::Finding};
-use statemachine::{MeshState, ServiceId};
+use statemachine::{
+    Hash, MeshState,
+    presence::{MASS_SILENCE, MassSilence},
+    record::Namespace,
+    serving::{Judge, Survey},
+};
 use tokio::time::Instant;
 
 use super::Api;
@@ -30,6 +36,10 @@ const CRITICAL: &str = "critical";
 const WARNING: &str = "warning";
 /// Nothing is impaired yet.
 const NOTICE: &str = "notice";
+/// Maximum number of findings in a status. The worst ones are kept.
+const FINDINGS_MAX: usize = 1_000;
+/// Maximum number of series of `meshkit_finding` that name their service.
+const SERIES_MAX: usize = 200;
 
 fn finding(name: &str, severity: &str, summary: String, detail: &str, hint: &str) -> Finding {
     Finding {
@@ -38,6 +48,45 @@ fn finding(name: &str, severity: &str, summary: String, detail: &str, hint: &str
         summary,
         detail: detail.to_owned(),
         hint: hint.to_owned(),
+        ..Finding::default()
+    }
+}
+
+fn in_service(finding: Finding, service: &str) -> Finding {
+    let service = service.to_owned();
+    Finding { service, ..finding }
+}
+
+fn in_namespace(finding: Finding, namespace: &Namespace) -> Finding {
+    Finding {
+        namespace: namespace.id.to_string(),
+        ..in_service(finding, namespace.service_name())
+    }
+}
+
+/// Returns true if the caller may see a finding about shards or peers.
+fn is_within(finding: &Finding, mesh: &MeshState, reach: &Reach) -> bool {
+    match finding.namespace.parse() {
+        Ok(id) => reach.has_namespace_id(mesh, &id),
+        Err(_) => reach.has_service(&finding.service),
+    }
+}
+
+/// Returns a key that sorts the worst finding first.
+fn rank(finding: &Finding) -> (bool, bool) {
+    (finding.severity != CRITICAL, finding.severity != WARNING)
+}
+
+/// Returns the health that follows from some findings.
+pub(super) fn health_of(findings: &[Finding]) -> &'static str {
+    match findings
+        .iter()
+        .min_by_key(|one| rank(one))
+        .map(|worst| worst.severity.as_str())
+    {
+        Some(CRITICAL) => "unhealthy",
+        Some(WARNING) => "degraded",
+        Some(_) | None => "healthy",
     }
 }
 
@@ -46,14 +95,31 @@ fn count(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
 }
 
-/// The state that findings need beside the mesh's own.
-pub(super) struct Observations {
-    /// The time at which this node learned of its current leader. A new leader has heard no other region yet.
-    leader_since: Arc<Mutex<Instant>>,
-    shards: shards::Cache,
+/// A result for one state in one second. Computing it scans all peers, and every open console polls the status.
+#[derive(Default)]
+struct Cache<T>(Mutex<((Hash, u64), Arc<T>)>);
+
+impl<T> Cache<T> {
+    fn get(&self, mesh: &MeshState, wall_ms: u64, compute: impl FnOnce() -> T) -> Arc<T> {
+        let (key, cached) = ((mesh.digest(), wall_ms / 1_000), self.0.lock().clone());
+        if cached.0 == key {
+            return cached.1;
+        }
+        let result = Arc::new(compute());
+        *self.0.lock() = (key, Arc::clone(&result));
+        result
+    }
 }
 
-impl Observations {
+/// The state that findings need beside the mesh's own.
+pub(super) struct Memory {
+    /// The time at which this node learned of its current leader. A new leader has heard no other region yet.
+    leader_since: Arc<Mutex<Instant>>,
+    survey: Cache<Survey>,
+    findings: Cache<Vec<Finding>>,
+}
+
+impl Memory {
     pub(super) fn start(core: &Core) -> Self {
         let leader_since = Arc::new(Mutex::new(Instant::now()));
         let (since, mut status) = (Arc::clone(&leader_since), core.status.clone());
@@ -66,12 +132,46 @@ impl Observations {
                 *since.lock() = Instant::now();
             }
         }));
-        let shards = shards::Cache::default();
-        Self { leader_since, shards }
+        Self {
+            leader_since,
+            survey: Cache::default(),
+            findings: Cache::default(),
+        }
     }
 }
 
 impl Api {
+    /// Returns the wall-clock time up to which this node knows the state. A passive cluster may lag.
+    pub(super) fn known_until_ms(&self) -> u64 {
+        let age = self.core.is_standby().then(|| self.core.staleness());
+        let age_ms = u64::try_from(age.unwrap_or(Duration::ZERO).as_millis()).unwrap_or(u64::MAX);
+        let committed_ms = age.map_or(0, |_| self.core.handle.view().state().mesh.stamp().wall_ms);
+        self.core.clock.wall_ms().saturating_sub(age_ms).max(committed_ms)
+    }
+
+    /// Returns the outages of all shards.
+    pub(super) fn survey(&self, mesh: &MeshState) -> Arc<Survey> {
+        let (now_ms, live) = (self.known_until_ms(), self.core.presence.live());
+        self.findings
+            .survey
+            .get(mesh, now_ms, || Judge::new(mesh, live.as_deref(), now_ms).survey())
+    }
+
+    /// Returns the findings about shards and peers, worst first. Those about registered peers name no service.
+    pub(super) fn service_findings(&self, mesh: &MeshState) -> Vec<Finding> {
+        let (survey, presence) = (self.survey(mesh), &self.core.presence);
+        let cached = self.findings.findings.get(mesh, survey.at_ms, || {
+            let mut found = shards::findings(mesh, &survey, presence.live().as_deref());
+            found.extend(services::of_troubles(mesh, &presence.troubles()));
+            found.extend(services::of_peers(mesh, mesh.stamp().mesh_time_at(survey.at_ms)));
+            found
+        });
+        let mut found = Vec::from_iter(services::of_peers_ahead(&presence.peers_ahead()));
+        found.extend_from_slice(&cached);
+        found.sort_by_key(rank);
+        found
+    }
+
     /// Completes a status with its findings and its health. `regions` is absent if the mesh has one cluster.
     ///
     /// Findings about shards and peers outside the reach are left out.
@@ -86,36 +186,26 @@ impl Api {
         let mut found = nodes::of_cluster(status);
         // Without a quorum, this node's copy of the state may be of any age.
         if status.quorum {
-            let age = self.core.is_standby().then(|| self.core.staleness());
-            let age_ms = u64::try_from(age.unwrap_or(Duration::ZERO).as_millis()).unwrap_or(u64::MAX);
-            let mut coverage = self.observations.shards.get(mesh, wall_ms.saturating_sub(age_ms));
-            if reach.is_limited() {
-                coverage = Arc::new(coverage.within(mesh, reach));
-            }
-            let mut troubles = self.core.presence.troubles();
-            troubles.retain(|trouble| reach.has_namespace_id(mesh, &trouble.shard.namespace));
-            status.shards.get_or_insert_default().unserved = u32::try_from(coverage.unserved()).unwrap_or(u32::MAX);
-            let ahead = self.core.presence.peers_ahead();
-            let is_own = |service: &ServiceId| reach.has_service(service.as_str());
-            let ahead = ahead
+            let survey = self.survey(mesh);
+            let own = survey
+                .namespaces
                 .iter()
-                .filter(|peer| !reach.is_limited() || peer.service.as_ref().is_some_and(is_own));
-            found.extend(services::of_peers_ahead(&Vec::from_iter(ahead)));
-            found.extend(coverage.findings(mesh));
-            found.extend(coverage.services.findings(&troubles));
+                .filter(|(id, _)| reach.has_namespace_id(mesh, id));
+            let unserved: u64 = own.flat_map(|(_, one)| &one.groups).map(|group| group.overdue).sum();
+            status.shards.get_or_insert_default().unserved = u32::try_from(unserved).unwrap_or(u32::MAX);
+            let of_services = split_mass_silence(&mut found, mesh)
+                .into_iter()
+                .chain(self.service_findings(mesh));
+            found.extend(of_services.filter(|one| is_within(one, mesh, reach)));
         }
         if let Some(regions) = regions {
-            let watched = self.observations.leader_since.lock().elapsed();
+            let watched = self.findings.leader_since.lock().elapsed();
             found.extend(regions::of_regions(regions, mesh, wall_ms, watched));
         }
         found.extend(self.core.handle.health().forecast().and_then(nodes::of_forecast));
-        found.sort_by_key(|finding| (finding.severity != CRITICAL, finding.severity != WARNING));
-        let health = match found.first().map(|worst| worst.severity.as_str()) {
-            Some(CRITICAL) => "unhealthy",
-            Some(WARNING) => "degraded",
-            Some(_) | None => "healthy",
-        };
-        (status.health, status.findings) = (health.to_owned(), found);
+        found.sort_by_key(rank);
+        found.truncate(FINDINGS_MAX);
+        (status.health, status.findings) = (health_of(&found).to_owned(), found);
     }
 
     /// Exports the findings while this node leads.
@@ -123,6 +213,19 @@ impl Api {
         let collector = Metrics(Arc::downgrade(self));
         self.core.registry.lock().register_collector(Box::new(collector));
     }
+}
+
+/// Removes the finding of a mass silence, and returns it for each service that the records show as silent.
+fn split_mass_silence(found: &mut Vec<Finding>, mesh: &MeshState) -> Vec<Finding> {
+    let Some(index) = found.iter().position(|one| one.name == MASS_SILENCE) else {
+        return Vec::new();
+    };
+    let services = MassSilence::by_service(mesh).map(|(service, _)| service.map_or("", |id| id.as_str()));
+    let split = Vec::from_iter(services.map(|service| in_service(found[index].clone(), service)));
+    if !split.is_empty() {
+        found.remove(index);
+    }
+    split
 }
 
 #[derive(Debug)]
@@ -134,13 +237,22 @@ impl Collector for Metrics {
             return Ok(());
         };
         let status = api.status().into_inner();
-        let mut labels: Vec<_> = status.findings.iter().map(|one| (&*one.name, &*one.severity)).collect();
-        labels.sort_unstable();
-        labels.dedup();
+        let series = BTreeSet::from_iter(status.findings.iter().enumerate().map(|(index, one)| {
+            let (service, namespace) = match index < SERIES_MAX || one.service.is_empty() {
+                true => (&*one.service, &*one.namespace),
+                false => ("_other", "_other"),
+            };
+            [
+                ("name", &*one.name),
+                ("severity", &*one.severity),
+                ("service", service),
+                ("namespace", namespace),
+            ]
+        }));
         let help = "1 for each finding of the leader's status";
         let mut metric = encoder.encode_descriptor("meshkit_finding", help, None, MetricType::Gauge)?;
-        for (name, severity) in labels {
-            ConstGauge::new(1_i64).encode(metric.encode_family(&[("name", name), ("severity", severity)])?)?;
+        for labels in series {
+            ConstGauge::new(1_i64).encode(metric.encode_family(&labels)?)?;
         }
         let help = "Shards that have been unserved for longer than a normal move or recovery";
         let metric = encoder.encode_descriptor("meshkit_shards_unserved", help, None, MetricType::Gauge)?;

@@ -1,204 +1,150 @@
-//! Findings about shards and peers. They come from replicated times, so a new leader reports them at once.
+//! Findings that put the outages and the requests of each namespace and service into words.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-};
+use std::collections::BTreeMap;
 
-use api_input::duration::humanize_ms;
-use parking_lot::Mutex;
 use proto::v1::status::Finding;
 use statemachine::{
-    Hash, MeshState, NamespaceId, PeerId,
+    MeshState,
     plan::zones,
-    record::{Health, MoveStep, NamespacePhase, Peer, PeerStatus, Shard, ShardId, ShardStatus},
+    record::{Health, Namespace, PastOutage, PeerStatus, duration_text},
+    serving::{Cause, Coverage, Group, Judge, Live, Survey, Traffic},
 };
 
-use super::{CRITICAL, NOTICE, WARNING, count, finding, services::Services};
-use crate::auth::rights::Reach;
+use super::{CRITICAL, NOTICE, WARNING, count, finding, in_namespace, in_service};
 
-/// For each namespace, a number of shards and the first of them.
-#[derive(Debug, Default)]
-struct Group(BTreeMap<NamespaceId, (u64, ShardId)>);
+/// An outage is reported for this time after its end.
+const RECENT_MS: u64 = 900_000;
+/// Each severity with the percentage and the number of failed requests from which it applies.
+const FAILURE_LIMITS: [(&str, u64, u64); 2] = [(CRITICAL, 50, 10), (WARNING, 5, 3)];
 
-impl Group {
-    /// Adds shards, except those that an operator has disabled or is deleting.
-    fn add<'a>(&mut self, mesh: &MeshState, shards: impl Iterator<Item = &'a Shard>) {
-        let is_wanted = |shard: &&Shard| {
-            let namespace = mesh.namespace(&shard.id.namespace);
-            shard.status != ShardStatus::Disabled && namespace.is_some_and(|one| one.phase != NamespacePhase::Deleting)
-        };
-        for shard in shards.filter(is_wanted) {
-            let entry = self.0.entry(shard.id.namespace.clone());
-            entry.or_insert_with(|| (0, shard.id.clone())).0 += 1;
-        }
+pub(super) fn findings(mesh: &MeshState, survey: &Survey, live: Option<&Live>) -> Vec<Finding> {
+    let (mut found, now_ms) = (Vec::new(), survey.at_ms);
+    let judge = Judge::new(mesh, live, now_ms);
+    let mut crowded = BTreeMap::new();
+    for shard in zones::crowded_shards(mesh) {
+        crowded.entry(&shard.id.namespace).or_insert((0, &shard.id)).0 += 1;
     }
-
-    fn count(&self) -> u64 {
-        self.0.values().map(|(count, _)| count).sum()
-    }
-
-    fn within(&self, mesh: &MeshState, reach: &Reach) -> Self {
-        let own = self.0.iter().filter(|(id, _)| reach.has_namespace_id(mesh, id));
-        Self(own.map(|(id, shards)| (id.clone(), shards.clone())).collect())
-    }
-
-    fn describe(&self, state: &str) -> Option<String> {
-        Some(format!(
-            "{} {state}, such as {}",
-            self.count(),
-            self.0.values().next()?.1
-        ))
-    }
-}
-
-/// The shards that have lacked a serving owner for longer than [`grace_ms`], by cause.
-#[derive(Debug, Default)]
-pub(super) struct Coverage {
-    digest: Hash,
-    wall_ms: u64,
-    /// The peers that have been silent for too long.
-    silent_peers: BTreeSet<PeerId>,
-    unowned: Group,
-    silent: Group,
-    stopping: Group,
-    /// Shards of registered peers that have never sent a heartbeat, although other peers do. They may be served.
-    unconfirmed: Group,
-    /// Served shards that the loss of one zone would cost more holders than it has to.
-    crowded: Group,
-    /// Registered peers that are dead and not drained. Joined peers are forgotten automatically.
-    dead_peers: u64,
-    pub(super) services: Services,
-}
-
-/// Returns the time that a normal move or recovery may take: twice the time that it takes to find a peer dead.
-fn grace_ms(mesh: &MeshState) -> u64 {
-    let settings = mesh.settings();
-    2 * (settings.presence_suspect_after_ms + settings.presence_lease_ms + settings.presence_drift_ms)
-}
-
-impl Coverage {
-    fn of(mesh: &MeshState, wall_ms: u64, previous: &Self) -> Self {
-        let mut coverage = Self {
-            digest: mesh.digest(),
-            wall_ms,
-            services: Services::of(mesh, mesh.stamp().mesh_time_at(wall_ms)),
-            ..Self::default()
-        };
-        let grace_ms = grace_ms(mesh);
-        let is_overdue = |since_ms: u64, now_ms: u64| now_ms.saturating_sub(since_ms) > grace_ms;
-        let now_ms = mesh.stamp().mesh_time_at(wall_ms);
-        // A peer's time restarts when it turns from suspect to dead, but its shards stay unserved.
-        let was_silent = |id: &PeerId| !is_overdue(previous.wall_ms, wall_ms) && previous.silent_peers.contains(id);
-        let is_silent = |peer: &Peer| {
-            (matches!(peer.health, Health::Suspect | Health::Dead) || peer.is_starting())
-                && (is_overdue(peer.health_since_ms, now_ms) || was_silent(&peer.id))
-        };
-        let uses_heartbeats = mesh.peers_after(None).any(|peer| peer.health != Health::Unknown);
-        for peer in mesh.peers_after(None) {
-            let owned = || mesh.owned_after(&peer.id, None).map(|shard| &**shard);
-            if is_silent(peer) {
-                coverage.silent.add(mesh, owned());
-                coverage.silent_peers.insert(peer.id.clone());
-                coverage.dead_peers += u64::from(
-                    peer.health == Health::Dead && peer.joined.is_none() && peer.status != PeerStatus::Drained,
-                );
-            } else if uses_heartbeats && peer.health == Health::Unknown && peer.joined.is_none() {
-                let old = owned().filter(|shard| is_overdue(shard.meta.changed_wall_ms, wall_ms));
-                coverage.unconfirmed.add(mesh, old);
-            }
-        }
-        // A shard lacks an owner only until its first one.
-        let unowned = mesh.unowned_shards().filter_map(|id| mesh.shard(id));
-        let unowned = unowned.filter(|shard| is_overdue(shard.meta.created_wall_ms, wall_ms));
-        coverage.unowned.add(mesh, unowned);
-        let stopping = mesh.moving_shards().filter(|shard| {
-            let owner = shard.owner.as_ref().and_then(|owner| mesh.peer(owner));
-            shard
-                .moving
-                .as_ref()
-                .is_some_and(|moving| moving.step == MoveStep::Stopping)
-                && is_overdue(shard.meta.changed_wall_ms, wall_ms)
-                && owner.is_some_and(|owner| !is_silent(owner))
-        });
-        coverage.stopping.add(mesh, stopping);
-        coverage.crowded.add(mesh, zones::crowded_shards(mesh));
-        coverage
-    }
-
-    /// Returns the part that concerns the records within reach.
-    pub(super) fn within(&self, mesh: &MeshState, reach: &Reach) -> Self {
-        Self {
-            unowned: self.unowned.within(mesh, reach),
-            silent: self.silent.within(mesh, reach),
-            stopping: self.stopping.within(mesh, reach),
-            unconfirmed: self.unconfirmed.within(mesh, reach),
-            crowded: self.crowded.within(mesh, reach),
-            services: self.services.within(|id| reach.has_peer_id(mesh, id)),
-            ..Self::default()
-        }
-    }
-
-    pub(super) fn unserved(&self) -> u64 {
-        self.unowned.count() + self.silent.count() + self.stopping.count()
-    }
-
-    pub(super) fn findings(&self, mesh: &MeshState) -> impl Iterator<Item = Finding> {
-        let unserved = (self.unserved() > 0).then(|| {
-            let (shards, time) = (count(self.unserved(), "shard"), humanize_ms(grace_ms(mesh)));
-            let causes = [
-                self.unowned.describe("without an owner"),
-                self.silent.describe("owned by silent or dead peers"),
-                self.stopping.describe("whose owner does not finish stopping"),
-            ];
-            let causes: Vec<String> = causes.into_iter().flatten().collect();
-            let runbook = if self.stopping.count() == self.unserved() {
-                "stuck-move"
-            } else {
-                "dead-peer"
-            };
-            let hint = format!("run `mesh shards list --summary`, and see the runbook {runbook}");
-            let summary = format!("{shards} unserved for over {time}");
-            finding("SHARDS_UNSERVED", CRITICAL, summary, &causes.join("; "), &hint)
-        });
-        let unconfirmed = self.unconfirmed.describe("may be unserved").map(|detail| {
-            let summary = format!(
-                "{} of peers without heartbeats",
-                count(self.unconfirmed.count(), "shard")
-            );
-            finding(
-                "SHARDS_UNCONFIRMED",
-                WARNING,
-                summary,
-                &detail,
-                "run `mesh presence list`",
-            )
-        });
-        let dead = (self.dead_peers > 0).then(|| {
-            let summary = count(self.dead_peers, "dead peer");
-            finding("PEERS_DEAD", NOTICE, summary, "", "see the runbook dead-peer")
-        });
-        let crowded = self.crowded.describe("with two holders in one zone").map(|detail| {
-            let summary = format!("{} in too few zones", count(self.crowded.count(), "shard"));
+    for namespace in mesh.namespaces_after(None) {
+        let id = &namespace.id;
+        let present = survey
+            .namespaces
+            .get(id)
+            .map(|coverage| of_coverage(mesh, namespace, coverage, now_ms));
+        let past = judge
+            .observations(id)
+            .and_then(|observed| of_past(namespace, observed.last_outage?, now_ms));
+        let crowded = crowded.get(id).map(|(shards, first)| {
+            let summary = format!("{} of {id} in too few zones", count(*shards, "shard"));
+            let detail = format!("{shards} with two holders in one zone, such as {first}");
             let hint = "run `mesh peers list`: the copies spread again once the missing zone has live peers";
             finding("ZONES_CROWDED", WARNING, summary, &detail, hint)
         });
-        [unserved, unconfirmed, crowded, dead].into_iter().flatten()
+        let all = present.unwrap_or_default().into_iter().chain([past, crowded]).flatten();
+        found.extend(all.map(|one| in_namespace(one, namespace)));
     }
+    let traffic = live.into_iter().flat_map(|live| &live.traffic);
+    let running = traffic.filter(|(service, _)| !mesh.is_service_stopped(service));
+    found.extend(running.filter_map(|(service, traffic)| of_traffic(service, traffic)));
+    found
 }
 
-/// The coverage of one state in one second. Computing it scans all peers, and every open console polls the status.
-#[derive(Default)]
-pub(super) struct Cache(Mutex<Arc<Coverage>>);
+fn of_coverage(mesh: &MeshState, namespace: &Namespace, coverage: &Coverage, now_ms: u64) -> [Option<Finding>; 3] {
+    let id = &namespace.id;
+    let report = |name, severity, state: &str, shards_of: fn(&Group) -> u64| {
+        let groups = Vec::from_iter(coverage.groups.iter().filter(|group| shards_of(group) > 0));
+        let longest = &groups.first()?.outage;
+        let shards = count(groups.iter().map(|group| shards_of(group)).sum(), "shard");
+        let summary = format!(
+            "{shards} of {id} {state} for {}",
+            duration_text(now_ms - longest.since_ms)
+        );
+        let causes = groups.iter().map(|group| {
+            let (cause, sentence) = (group.outage.cause.as_str(), group.outage.describe());
+            format!("{} {cause}, such as {id}/{}: {sentence}", shards_of(group), group.shard)
+        });
+        let hint = hint(mesh, namespace, longest.cause);
+        Some(finding(
+            name,
+            severity,
+            summary,
+            &Vec::from_iter(causes).join("; "),
+            &hint,
+        ))
+    };
+    let interrupted = |group: &Group| group.notable * u64::from(group.outage.cause != Cause::NoHeartbeats);
+    let unconfirmed = |group: &Group| group.notable * u64::from(group.outage.cause == Cause::NoHeartbeats);
+    let stopped = |group: &Group| group.shards * u64::from(group.outage.cause == Cause::ServiceStopped);
+    [
+        report("SHARDS_UNSERVED", CRITICAL, "unserved", |group| group.overdue)
+            .or_else(|| report("SHARDS_INTERRUPTED", WARNING, "interrupted", interrupted)),
+        report("SHARDS_UNCONFIRMED", WARNING, "without heartbeats", unconfirmed),
+        report("SERVICE_STOPPED", NOTICE, "stopped", stopped),
+    ]
+}
 
-impl Cache {
-    pub(super) fn get(&self, mesh: &MeshState, wall_ms: u64) -> Arc<Coverage> {
-        let previous = Arc::clone(&self.0.lock());
-        if previous.digest == mesh.digest() && previous.wall_ms / 1_000 == wall_ms / 1_000 {
-            return previous;
+/// Returns the next step for a cause.
+fn hint(mesh: &MeshState, namespace: &Namespace, cause: Cause) -> String {
+    let runbook = match cause {
+        Cause::Disabled | Cause::ServiceStopped => return "start the service, or delete its namespace".to_owned(),
+        Cause::NoHeartbeats => return "run `mesh presence list`".to_owned(),
+        Cause::LeasesPaused => return "wait: the pause ends by itself".to_owned(),
+        Cause::OwnerUnreachable => return "check that the peer advertises an address that the others reach".to_owned(),
+        Cause::NoOwner | Cause::OwnerCrashed | Cause::OwnerLeft | Cause::OwnerSilent => {
+            let mut alive = mesh
+                .peers_allowed_in(namespace)
+                .filter(|peer| peer.health == Health::Alive)
+                .peekable();
+            if alive.peek().is_some() && alive.all(|peer| peer.status != PeerStatus::Active) {
+                return "all live peers are cordoned or drained: run `mesh peers uncordon` or `undrain` for one"
+                    .to_owned();
+            }
+            "dead-peer"
         }
-        let coverage = Arc::new(Coverage::of(mesh, wall_ms, &previous));
-        *self.0.lock() = Arc::clone(&coverage);
-        coverage
-    }
+        Cause::RolledBack => "rolled-back-disks",
+        Cause::ControlPlaneDown => "leader-loss",
+        Cause::LeaseExpired => "dead-peer",
+        Cause::CrashLoop | Cause::StartFailed | Cause::Starting | Cause::RequestsFail => "failing-shards",
+        Cause::Moving | Cause::Draining => "stuck-move",
+    };
+    format!(
+        "run `mesh shards list --namespace {} --not-served`, and see the runbook {runbook}",
+        namespace.id
+    )
+}
+
+fn of_past(namespace: &Namespace, outage: PastOutage, now_ms: u64) -> Option<Finding> {
+    let (id, ago_ms) = (&namespace.id, now_ms.abs_diff(outage.until_ms));
+    (ago_ms < RECENT_MS).then(|| {
+        let length = duration_text(outage.until_ms.saturating_sub(outage.since_ms));
+        let summary = format!(
+            "keys of {id} were down for {length}, until {} ago",
+            duration_text(ago_ms)
+        );
+        let detail = format!("the first cause was {}", outage.cause.as_str());
+        finding(
+            "RECENT_OUTAGE",
+            NOTICE,
+            summary,
+            &detail,
+            &format!("run `mesh why {id} KEY`"),
+        )
+    })
+}
+
+fn of_traffic(service: &str, traffic: &Traffic) -> Option<Finding> {
+    let percent = traffic.failed.saturating_mul(100).checked_div(traffic.ended)?;
+    let (severity, ..) = FAILURE_LIMITS
+        .into_iter()
+        .find(|(_, share, number)| percent >= *share && traffic.failed >= *number)?;
+    let (peer, failed, ended) = traffic.worst.as_ref()?;
+    let summary = format!("{percent}% of the requests of {service} fail");
+    let detail = format!(
+        "most on {peer}: {failed} of its {ended} in the last {}",
+        duration_text(traffic.window_ms)
+    );
+    let hint = format!("read the log of {peer}, and see the runbook service-alerts");
+    Some(in_service(
+        finding("REQUESTS_FAILING", severity, summary, &detail, &hint),
+        service,
+    ))
 }

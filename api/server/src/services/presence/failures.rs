@@ -20,9 +20,14 @@ pub(super) fn parse(failures: Vec<v1::ShardFailure>) -> Vec<ShardFailure> {
             namespace: NamespaceId::new(&failure.namespace).ok()?,
             index: failure.shard,
         };
-        let printable = failure.error.chars().map(|c| if c.is_control() { ' ' } else { c });
-        let error = printable.take(FAILURE_CHARS_MAX).collect();
+        let error = printable(&failure.error);
         Some(ShardFailure { id, call, error })
     });
     parsed.take(FAILURES_MAX).collect()
+}
+
+/// Shortens a peer's message, and removes its control characters.
+pub(super) fn printable(text: &str) -> String {
+    let chars = text.chars().map(|c| if c.is_control() { ' ' } else { c });
+    chars.take(FAILURE_CHARS_MAX).collect()
 }

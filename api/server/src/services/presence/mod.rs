@@ -4,6 +4,7 @@ mod failures;
 mod heat;
 mod hottest;
 mod load_split;
+mod obstacles;
 mod outdated;
 mod ranges;
 mod rollback;
@@ -16,8 +17,8 @@ use proto::v1::{self, presence_service_server::PresenceService};
 use statemachine::{
     ClusterId, MeshState, PeerId, Revision,
     presence::{
-        Condition, HeartbeatState, MassSilence, RangeLoad, ReplicatedHealth, Report, SUCCESSOR_INTERVAL_MS,
-        TELEMETRY_MAX, TELEMETRY_NAME_BYTES_MAX, Terms,
+        Condition, HeartbeatState, MassSilence, RangeLoad, ReplicatedHealth, Report, RequestCounts,
+        SUCCESSOR_INTERVAL_MS, TELEMETRY_MAX, TELEMETRY_NAME_BYTES_MAX, Terms,
     },
     record::{Health, Peer, Topology},
 };
@@ -183,9 +184,14 @@ impl Api {
         &self,
         rpc: ServiceRequest<v1::ListPresenceRequest>,
     ) -> Result<Response<v1::ListPresenceResponse>, Error> {
-        let v1::ListPresenceRequest { limit, cursor, health } = &rpc.message;
+        let v1::ListPresenceRequest {
+            limit,
+            cursor,
+            health,
+            service,
+        } = &rpc.message;
         let wanted = parse_health_filter(*health)?;
-        let reach = rpc.call.reach();
+        let reach = self.reach_of_list(&rpc.call, service)?;
         let filter = Filter::new("ListPresence", &[&health.to_string()]).within(&reach);
         let now_ms = self.core.handle.mesh_time_ms()?;
         let view = self.core.handle.confirm_active(rpc.call.deadline).await??;
@@ -257,6 +263,8 @@ fn parse_report(message: v1::HeartbeatRequest) -> Result<Report, Error> {
         failures,
         range_loads,
         history_mark: _,
+        requests,
+        obstacles,
     } = message;
     let hottest = hottest::parse(&hottest)?;
     let condition = match v1::presence::Condition::try_from(condition) {
@@ -300,6 +308,12 @@ fn parse_report(message: v1::HeartbeatRequest) -> Result<Report, Error> {
         hottest,
         failures: failures::parse(failures),
         range_loads: ranges::parse(&range_loads),
+        requests: requests.map(|counts| RequestCounts {
+            ended: counts.ended,
+            failed: counts.failed,
+            latency_p99_us: counts.latency_p99_us,
+        }),
+        obstacles: obstacles::parse(&obstacles),
     })
 }
 
@@ -339,6 +353,7 @@ fn presence(
     let figure = |field: fn(&Report) -> u64| report.map_or(0, field);
     v1::Presence {
         peer: peer.id.to_string(),
+        stopped: peer.is_stopped(),
         health: health(peer.health).into(),
         condition: condition.unwrap_or_default().into(),
         heard_at: heartbeat_wall_ms.map(convert::time),

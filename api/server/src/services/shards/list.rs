@@ -15,6 +15,7 @@ use statemachine::{
     Epoch, MeshState, NamespaceId, PeerId, Revision,
     record::{Shard, ShardId, ShardStatus},
     selector::Selector,
+    serving::{Judge, Outage},
 };
 use tonic::Response;
 
@@ -41,6 +42,7 @@ struct Query {
     owner: Option<PeerId>,
     status: Option<ShardStatus>,
     zone: String,
+    not_served: bool,
     selector: Option<Selector>,
     sort: Sort,
     reach: Reach,
@@ -59,6 +61,7 @@ impl Query {
             owner: given(&request.owner).map(|id| owner(&id)).transpose()?,
             status: convert::shard_status(status),
             zone: request.zone.clone(),
+            not_served: request.not_served,
             selector: given(&request.selector)
                 .map(|text| Selector::parse(&text, level))
                 .transpose()?,
@@ -81,7 +84,12 @@ impl Query {
             &request.selector,
             &sort,
         ];
-        Filter::new("ListShards", &settings)
+        let list = if request.not_served {
+            "ListShardsNotServed"
+        } else {
+            "ListShards"
+        };
+        Filter::new(list, &settings)
     }
 
     /// Returns the selected owners, or `None` if the query does not filter by owner.
@@ -114,7 +122,13 @@ impl Query {
         self.status.is_none_or(|status| shard.status == status)
             && self.namespace.as_ref().is_none_or(|id| shard.id.namespace == *id)
             && self.reach.has_shard(mesh, shard)
+            && !(self.not_served && judge(mesh).is_served(shard))
     }
+}
+
+/// A page depends on its revision alone, so it uses that revision's time and observations.
+fn judge(mesh: &MeshState) -> Judge<'_> {
+    Judge::new(mesh, None, mesh.stamp().wall_ms)
 }
 
 impl Api {
@@ -124,7 +138,8 @@ impl Api {
     ) -> Result<Response<v1::ListShardsResponse>, Error> {
         let request = &rpc.message;
         let view = self.view(&rpc).await?;
-        let query = Query::of(request, rpc.call.reach(), view.state().mesh.feature_level())?;
+        let reach = self.reach_of_list(&rpc.call, &request.service)?;
+        let query = Query::of(request, reach, view.state().mesh.feature_level())?;
         let page = Page::begin(
             &self.core.pager,
             view,
@@ -142,7 +157,9 @@ impl Api {
         let mesh = page.mesh(&self.core.pager, &rpc.call).await?;
         let found = select_shards(&mesh, &query, after.as_ref(), page.limit.saturating_add(1))?;
         let epoch = mesh.epoch();
-        let shown = items_hash(&found, epoch);
+        let mut judge = judge(&mesh);
+        let outages = Vec::from_iter(found.iter().map(|shard| judge.outage(shard)));
+        let shown = items_hash(&found, &outages, epoch);
         let cached = cached.filter(|cached| cached.items_hash == shown);
         self.count_page(if cached.is_some() { "items" } else { "anew" });
         let fresh_items;
@@ -150,7 +167,7 @@ impl Api {
             Some(cached) => (cached.items(), cached.last.clone()),
             None => {
                 let last;
-                (fresh_items, last) = encode_items(&page, &found, epoch);
+                (fresh_items, last) = encode_items(&page, &found, &outages, epoch);
                 (&*fresh_items, last)
             }
         };
@@ -190,8 +207,16 @@ impl Api {
 }
 
 /// Encodes a page's items as a message without other fields. Also returns the last item's name if more remain.
-fn encode_items(page: &Page, found: &[Arc<Shard>], epoch: Epoch) -> (Bytes, Option<String>) {
-    let shards = found.iter().map(|shard| convert::shard_in_epoch(shard, epoch));
+fn encode_items(
+    page: &Page,
+    found: &[Arc<Shard>],
+    outages: &[Option<Outage>],
+    epoch: Epoch,
+) -> (Bytes, Option<String>) {
+    let shards = found.iter().zip(outages).map(|(shard, outage)| v1::Shard {
+        serving: outage.as_ref().map(|outage| convert::serving(Some(outage))),
+        ..convert::shard_in_epoch(shard, epoch)
+    });
     let (items, last) = page.take_items(shards, |last| format!("{}/{}", last.namespace, last.shard));
     let items = v1::ListShardsResponse {
         items,

@@ -20,6 +20,7 @@ use raft::{Consistency, View};
 use statemachine::{
     EndMoveStep, Epoch, HoldAction, HoldShard, MeshState, MoveShard, NamespaceId, PeerId, Record, Revision, StepEnd,
     record::{FencingToken, Kind, MoveStep, Namespace, Shard, ShardId},
+    serving::Judge,
     strategy,
 };
 use tonic::{Request, Response, Status};
@@ -135,7 +136,7 @@ impl ShardService for Api {
             }
             let mesh = &view.state().mesh;
             let shard = mesh.shard(&id).ok_or_else(|| missing_shard_error(mesh, &id))?;
-            Ok(self.shard_response(mesh, mesh.position().revision, shard, mesh.epoch()))
+            Ok(self.present_shard_response(mesh, shard))
         })
         .await
     }
@@ -153,7 +154,7 @@ impl ShardService for Api {
             self.core.check_namespace_access(&rpc.call, found)?;
             let shard = mesh.shard_at(found, strategy::key_hash(key.as_bytes()));
             let shard = shard.ok_or_else(|| unlocated_error(mesh, found, key))?;
-            Ok(self.shard_response(mesh, mesh.position().revision, shard, mesh.epoch()))
+            Ok(self.present_shard_response(mesh, shard))
         })
         .await
     }
@@ -354,6 +355,20 @@ impl Api {
             end: StepEnd::Cancelled,
             by: None,
         })
+    }
+
+    /// Returns a shard of the newest state, and tells whether it is served.
+    fn present_shard_response(&self, mesh: &MeshState, shard: &Shard) -> Response<v1::Shard> {
+        let mut response = self.shard_response(mesh, mesh.position().revision, shard, mesh.epoch());
+        let live = self.core.presence.live();
+        let mut judge = Judge::new(mesh, live.as_deref(), self.known_until_ms());
+        let outage = judge.outage(shard);
+        response.get_mut().serving = Some(convert::serving(outage.as_ref()));
+        let observed = mesh.observations(&shard.id.namespace);
+        if observed.is_some_and(|observed| observed.meta.changed.revision > shard.meta.changed.revision) {
+            response.extensions_mut().insert(SkipNotModified);
+        }
+        response
     }
 
     /// Returns one shard with its token in `epoch`, and with its peers' endpoints in `current`.

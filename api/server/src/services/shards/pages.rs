@@ -6,7 +6,7 @@
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use statemachine::{Epoch, Hash, Position, audit, record::Shard};
+use statemachine::{Epoch, Hash, Position, audit, record::Shard, serving::Outage};
 use tokio::time::Instant;
 
 use crate::{read::paging::PageQuery, wire::encoded::EncodedResponse};
@@ -43,17 +43,22 @@ impl CachedPage {
     }
 }
 
-/// Hashes the shards' ids and last changes, and the mesh epoch. Pages with equal hashes have equal items.
-pub(crate) fn items_hash(found: &[Arc<Shard>], epoch: Epoch) -> Hash {
+/// Hashes the shards' ids, last changes and outages, and the mesh epoch. Pages with equal hashes have equal items.
+pub(crate) fn items_hash(found: &[Arc<Shard>], outages: &[Option<Outage>], epoch: Epoch) -> Hash {
     let mut all = Vec::with_capacity(found.len() * 48);
     all.extend_from_slice(&epoch.0.to_be_bytes());
-    for shard in found {
+    for (shard, outage) in found.iter().zip(outages) {
         let (namespace, changed) = (shard.id.namespace.as_str(), shard.meta.changed);
         all.extend_from_slice(&(namespace.len() as u64).to_be_bytes());
         all.extend_from_slice(namespace.as_bytes());
         all.extend_from_slice(&shard.id.index.to_be_bytes());
         all.extend_from_slice(&changed.timeline.0.to_be_bytes());
         all.extend_from_slice(&changed.revision.0.to_be_bytes());
+        if let Some(outage) = outage {
+            all.extend_from_slice(&[outage.state as u8, outage.cause as u8]);
+            all.extend_from_slice(&outage.since_ms.to_be_bytes());
+            all.extend_from_slice(outage.note.as_bytes());
+        }
     }
     audit::request_hash(&[&all])
 }
@@ -112,7 +117,7 @@ mod tests {
                 timeline: TimelineId(1),
                 revision: Revision(1),
             },
-            items_hash: items_hash(&[], Epoch(1)),
+            items_hash: items_hash(&[], &[], Epoch(1)),
             last: None,
             items_len: 0,
             encoded: EncodedResponse::new(&[&vec![0; bytes]]).unwrap(),

@@ -1,0 +1,239 @@
+//! The one function that decides whether a shard is served.
+
+use statemachine_rules::is_planted;
+
+use super::outage::{Outage, State};
+use crate::{
+    presence::Terms,
+    record::{
+        Cause, HashRange, Health, MoveStep, Namespace, NamespacePhase, Observation, Observations, Ownership, Peer,
+        Settings, Shard, ShardStatus,
+    },
+};
+
+/// The records that decide about one shard.
+#[derive(Debug, Clone, Copy)]
+pub struct Facts<'a> {
+    shard: &'a Shard,
+    namespace: &'a Namespace,
+    pub(super) owner: Option<&'a Peer>,
+    settings: &'a Settings,
+    observed: Option<&'a Observations>,
+    /// False if no peer of the mesh has ever sent a heartbeat, so that silence means nothing.
+    pub(super) uses_heartbeats: bool,
+    /// The time from which the owner's service has had a process; none if it is stopped.
+    pub(super) running_since_ms: Option<u64>,
+}
+
+impl<'a> Facts<'a> {
+    /// Collects the records of one revision. The observations may be later ones.
+    #[must_use]
+    pub fn new(
+        shard: &'a Shard,
+        namespace: &'a Namespace,
+        owner: Option<&'a Peer>,
+        settings: &'a Settings,
+        observed: Option<&'a Observations>,
+    ) -> Self {
+        Self {
+            shard,
+            namespace,
+            owner,
+            settings,
+            observed,
+            uses_heartbeats: false,
+            running_since_ms: Some(0),
+        }
+    }
+
+    /// Returns the shard's outage at a time, or `None` if it is served.
+    #[must_use]
+    pub fn outage(&self, at_ms: u64) -> Option<Outage> {
+        let mut outage = match self.owner {
+            _ if self.namespace.phase == NamespacePhase::Deleting => {
+                self.found(State::Stopped, Cause::Disabled, self.namespace.meta.changed_wall_ms)
+            }
+            _ if self.shard.status == ShardStatus::Disabled => {
+                self.found(State::Stopped, Cause::Disabled, self.shard.meta.changed_wall_ms)
+            }
+            // A shard lacks an owner only until its first one.
+            None => self.found(State::Unserved, Cause::NoOwner, self.shard.meta.created_wall_ms),
+            Some(owner) => self.of_owned(owner, at_ms)?,
+        };
+        let first_ms = self.first_start_ms().filter(|_| outage.state != State::Stopped);
+        outage.since_ms = first_ms.unwrap_or(outage.since_ms).min(at_ms);
+        Some(outage)
+    }
+
+    /// Returns, in order, the times at which the result may change although the records do not.
+    #[must_use]
+    pub fn turning_points(&self) -> Vec<u64> {
+        let observed = self.entries().flat_map(|entry| [Some(entry.since_ms), entry.until_ms]);
+        let suspect = self.owner.filter(|owner| owner.health == Health::Suspect);
+        let expiry_ms = suspect.map(|owner| self.silence(owner).1);
+        let mut times: Vec<u64> = observed.chain([expiry_ms]).flatten().collect();
+        times.sort_unstable();
+        times.dedup();
+        times
+    }
+
+    fn of_owned(&self, owner: &Peer, at_ms: u64) -> Option<Outage> {
+        let recorded = self.of_owner(owner, at_ms).or_else(|| self.of_move(at_ms));
+        let observed = self.running(at_ms).filter_map(|entry| self.of_entry(entry, owner));
+        recorded.into_iter().chain(observed).reduce(|one, other| {
+            let (first, second) = if one.cause < other.cause {
+                (one, other)
+            } else {
+                (other, one)
+            };
+            match first.state {
+                State::Stopped => first,
+                State::Uncertain | State::Unserved => Outage {
+                    state: first.state.max(second.state),
+                    since_ms: first.since_ms.min(second.since_ms),
+                    ..first
+                },
+            }
+        })
+    }
+
+    fn of_owner(&self, owner: &Peer, at_ms: u64) -> Option<Outage> {
+        let (changed_ms, recovery) = (owner.meta.changed_wall_ms, owner.recovery());
+        // Three processes in a row have ended early, or two have and the third does not serve yet.
+        let or_loop = |cause| {
+            if recovery.early_deaths >= 2 {
+                Cause::CrashLoop
+            } else {
+                cause
+            }
+        };
+        Some(match (owner.health, &owner.joined) {
+            (Health::Alive, _) => return None,
+            (Health::Unknown, None) if !self.uses_heartbeats => return None,
+            (Health::Unknown, None) => {
+                self.found(State::Uncertain, Cause::NoHeartbeats, self.shard.meta.changed_wall_ms)
+            }
+            (Health::Unknown, Some(joined)) => self.found(State::Unserved, or_loop(Cause::Starting), joined.at.wall_ms),
+            _ if owner.is_stopped() => self.of_leave(changed_ms, at_ms),
+            _ if is_planted("hidden-crash") => return None,
+            _ if recovery.has_crashed => self.found(State::Unserved, or_loop(Cause::OwnerCrashed), changed_ms),
+            (Health::Suspect | Health::Dead, _) => {
+                let (heard_ms, expiry_ms) = self.silence(owner);
+                let has_expired = owner.health == Health::Dead || at_ms >= expiry_ms;
+                match has_expired && self.namespace.ownership == Ownership::Exclusive {
+                    true => self.found(State::Unserved, Cause::OwnerSilent, heard_ms),
+                    false => self.found(State::Uncertain, Cause::OwnerSilent, heard_ms),
+                }
+            }
+        })
+    }
+
+    /// The time in which the whole service was stopped is no part of the outage that may follow its restart.
+    fn of_leave(&self, left_ms: u64, at_ms: u64) -> Outage {
+        let is_observed = self.running(at_ms).any(|entry| entry.cause == Cause::ServiceStopped);
+        match self.running_since_ms.filter(|_| !is_observed) {
+            None if is_planted("alarming-stop") => self.found(State::Unserved, Cause::OwnerLeft, left_ms),
+            None => self.found(State::Stopped, Cause::ServiceStopped, left_ms),
+            Some(running_ms) => {
+                let since_ms = left_ms.max(running_ms).max(self.ended_ms(Cause::ServiceStopped, at_ms));
+                self.found(State::Unserved, Cause::OwnerLeft, since_ms)
+            }
+        }
+    }
+
+    /// Only the owner knows if it still takes requests while a move waits for it.
+    fn of_move(&self, at_ms: u64) -> Option<Outage> {
+        self.shard
+            .moving
+            .as_ref()
+            .filter(|moving| moving.step == MoveStep::Stopping)?;
+        let is_served = self.running(at_ms).any(|entry| entry.cause == Cause::Draining);
+        let since_ms = self
+            .ended_ms(Cause::Draining, at_ms)
+            .max(self.shard.meta.changed_wall_ms);
+        // A peer's report has the exact start.
+        let is_reported = self.running(at_ms).any(|entry| entry.cause == Cause::Moving);
+        (!is_served && !is_reported).then(|| self.found(State::Uncertain, Cause::Moving, since_ms))
+    }
+
+    fn of_entry(&self, entry: &Observation, owner: &Peer) -> Option<Outage> {
+        let needs_lease = match (&owner.joined, self.namespace.ownership) {
+            (None, _) if owner.health == Health::Unknown => false,
+            (_, Ownership::Exclusive) => true,
+            // Only its first lease is needed.
+            (joined, Ownership::Affinity) => joined.as_ref().is_some_and(|one| one.at.wall_ms >= entry.since_ms),
+        };
+        let applies = match entry.cause {
+            Cause::Draining | Cause::ServiceStopped => false,
+            Cause::RolledBack | Cause::LeasesPaused | Cause::ControlPlaneDown | Cause::LeaseExpired => needs_lease,
+            _ => true,
+        };
+        // A peer may have got the shard after its trouble began.
+        let owned_ms = entry.owner.as_ref().map_or(0, |_| self.shard.meta.changed_wall_ms);
+        let state = if entry.is_certain {
+            State::Unserved
+        } else {
+            State::Uncertain
+        };
+        applies.then(|| Outage {
+            note: entry.note.clone(),
+            ..self.found(state, entry.cause, entry.since_ms.max(owned_ms))
+        })
+    }
+
+    /// Estimates a silent owner's last heartbeat and the end of its lease. Its record has only the time of the verdict.
+    fn silence(&self, owner: &Peer) -> (u64, u64) {
+        let terms = Terms::of(self.settings).with_lease(owner.recovery().lease_ms);
+        let waited_ms = match owner.health {
+            Health::Dead => terms.expiry_ms(terms.lease_ms),
+            Health::Unknown | Health::Alive | Health::Suspect => terms.suspect_after_ms,
+        };
+        let heard_ms = owner.meta.changed_wall_ms.saturating_sub(waited_ms);
+        (
+            heard_ms,
+            self.first_start_ms().unwrap_or(heard_ms).saturating_add(terms.lease_ms),
+        )
+    }
+
+    fn first_start_ms(&self) -> Option<u64> {
+        self.observed?.start_of(self.range())
+    }
+
+    fn range(&self) -> HashRange {
+        let fixed = || HashRange::of_fixed(self.shard.id.index, self.namespace.spec.shards);
+        self.shard.range.or_else(fixed).unwrap_or(HashRange::ALL)
+    }
+
+    /// Returns the observations of the shard's keys under its owner, of any time.
+    fn entries(&self) -> impl Iterator<Item = &'a Observation> {
+        self.observed.zip(self.owner).into_iter().flat_map(|(observed, owner)| {
+            let range = self.range();
+            let entries = observed.of_owner(None).iter().chain(observed.of_owner(Some(&owner.id)));
+            entries.filter(move |entry| entry.touches(range.first, range.last))
+        })
+    }
+
+    fn running(&self, at_ms: u64) -> impl Iterator<Item = &'a Observation> {
+        self.entries()
+            .filter(move |entry| (entry.since_ms..entry.until_ms.unwrap_or(u64::MAX)).contains(&at_ms))
+    }
+
+    /// Returns the last end of a cause up to a time, or 0.
+    fn ended_ms(&self, cause: Cause, at_ms: u64) -> u64 {
+        let ends = self
+            .entries()
+            .filter(|entry| entry.cause == cause)
+            .filter_map(|entry| entry.until_ms);
+        ends.filter(|until_ms| *until_ms <= at_ms).max().unwrap_or(0)
+    }
+
+    fn found(&self, state: State, cause: Cause, since_ms: u64) -> Outage {
+        Outage {
+            state,
+            cause,
+            since_ms,
+            peer: self.shard.owner.clone().filter(|_| state != State::Stopped),
+            note: String::new(),
+        }
+    }
+}

@@ -1,0 +1,455 @@
+//! One leader's observations, without IO. The caller supplies heartbeats and time, and proposes the writes.
+
+use std::{collections::BTreeMap, mem, sync::Arc};
+
+use super::{
+    LEVEL,
+    judge::Judge,
+    outage::{Outage, State},
+    reported::{Entries, Reader, Resumption},
+    tracks::{Sighting, Tracks, is_relapse, remember},
+    traffic::{Meters, Traffic},
+};
+use crate::{
+    MeshState, NamespaceId, ObserveServing, Revision, Stamp,
+    presence::{ObstacleKind, PeersAhead, Reports},
+    record::{Cause, Health, Namespace, Observation, Observations, Ownership, PastOutage, Peer, Shard, ShardId},
+};
+
+/// Two reports of one time differ by less than this, unless a clock has jumped.
+const TOLERANCE_MS: u64 = 2_000;
+/// An ended observation is kept for this time, so that it is written and its repetitions are recognised.
+const ENDED_KEPT_MS: u64 = 30_000;
+/// The most ended observations that are kept for one owner.
+const ENDED_MAX: usize = 32;
+/// The shortest time between two writes of a namespace's record.
+const WRITE_GAP_MS: u64 = 2_000;
+/// The time between its writes after a burst of [`WRITE_BURST`].
+const FLAPPING_GAP_MS: u64 = 8_000;
+const WRITE_BURST: u64 = 8;
+/// Maximum number of writes per pass.
+const WRITES_MAX: usize = 16;
+
+/// The leader's knowledge in one pass.
+#[derive(Debug, Clone, Copy)]
+pub struct Input<'a> {
+    /// The state.
+    pub mesh: &'a MeshState,
+    /// The latest heartbeats.
+    pub reports: &'a Reports,
+    /// The peers that are ahead of this cluster.
+    pub ahead: &'a PeersAhead,
+    /// True during the pause of leases.
+    pub is_paused: bool,
+    /// The length of a time without a working leader that has ended since the last pass, or 0.
+    pub leaderless_ms: u64,
+    /// True if this node has started during that time, which may therefore have been longer.
+    pub has_restarted: bool,
+    /// The time.
+    pub now: Stamp,
+}
+
+impl Input<'_> {
+    /// Returns the part of the time without a leader in which no peer had a lease.
+    fn expired_ms(&self) -> u64 {
+        self.leaderless_ms
+            .saturating_sub(self.mesh.settings().presence_lease_ms)
+    }
+
+    /// Converts a recent mesh time of this leader.
+    pub(super) fn wall_ms_of(&self, mesh_time_ms: u64) -> u64 {
+        self.now
+            .wall_ms
+            .saturating_sub(self.now.mesh_time_ms.saturating_sub(mesh_time_ms))
+    }
+}
+
+/// The result of the leader's last pass. Unlike the replicated records, it is neither delayed nor shortened.
+#[derive(Debug, Default, Clone)]
+pub struct Live {
+    pub(super) observed: BTreeMap<NamespaceId, Observations>,
+    /// The latest heartbeats with an obstacle.
+    obstructed: Reports,
+    /// The requests of each service whose peers count them.
+    pub traffic: BTreeMap<String, Traffic>,
+}
+
+impl Live {
+    /// Returns the owner's words for the work that a shard's move waits for.
+    #[must_use]
+    pub fn blocker(&self, shard: &Shard) -> Option<&str> {
+        let mut obstacles = self.obstructed.get(shard.owner.as_ref()?)?.report.obstacles.iter();
+        let blocker = obstacles.find(|one| {
+            matches!(one.kind, ObstacleKind::Draining | ObstacleKind::Holding)
+                && one.lasted_ms.is_none()
+                && one.namespace.as_ref().is_none_or(|id| *id == shard.id.namespace)
+                && (one.shards.is_empty() || one.shards.contains(&shard.id.index))
+        });
+        blocker
+            .map(|one| one.detail.as_str())
+            .filter(|detail| !detail.is_empty())
+    }
+}
+
+/// The leader's memory of one namespace, beside its observations.
+#[derive(Debug, Default)]
+struct Memory {
+    /// The revision that created the namespace.
+    created: Revision,
+    tracks: Tracks,
+    /// The repeated failures of the last pass. They are results, so the next pass does not judge by them.
+    relapses: Vec<Observation>,
+    /// The mesh time before which its record is not written again.
+    next_write_ms: u64,
+    /// The mesh time at which its writes would have ended at the slow pace.
+    paced_ms: u64,
+}
+
+/// Derives observations while one node leads.
+#[derive(Debug, Default)]
+pub struct Observer {
+    live: Live,
+    namespaces: BTreeMap<NamespaceId, Memory>,
+    meters: Meters,
+    resumption: Resumption,
+    /// The mesh time of the first pass.
+    began_ms: u64,
+    last: Option<Stamp>,
+    /// The wall clock after its last jump. Earlier times in records are from another clock.
+    jumped_ms: u64,
+}
+
+impl Observer {
+    /// Runs one pass. It reads every namespace and heartbeat, but only the shards that may have an outage.
+    pub fn observe(&mut self, input: &Input<'_>) -> Live {
+        let Input { mesh, now, .. } = *input;
+        self.follow_time(input);
+        self.follow_namespaces(mesh);
+        let resumption = mem::take(&mut self.resumption);
+        let mut reader = Reader::new(input, &resumption);
+        let has_unheard = reader.read_unheard();
+        self.live.obstructed.clear();
+        // Both are in order of id.
+        let mut peers = mesh.peers_after(None).peekable();
+        for (id, heartbeat) in input.reports {
+            while peers.next_if(|peer| peer.id < *id).is_some() {}
+            let Some(peer) = peers.next_if(|peer| peer.id == *id) else {
+                continue;
+            };
+            self.meters.read(peer, heartbeat, self.began_ms, now.mesh_time_ms);
+            reader.read(peer, heartbeat);
+            if !heartbeat.report.obstacles.is_empty() {
+                self.live.obstructed.insert(id.clone(), Arc::clone(heartbeat));
+            }
+        }
+        self.live.traffic = self.meters.sum(mesh, self.began_ms, now.mesh_time_ms);
+        self.update_entries(input, reader.finish(&self.meters));
+        let sightings = self.sight(input, reader.failed_starts);
+        self.resumption = resumption;
+        self.resumption.unheard.take_if(|_| !has_unheard);
+        self.update_tracks(input, sightings);
+        self.live.clone()
+    }
+
+    /// Returns the writes that are due after a pass. One that fails is returned again later.
+    pub fn writes(&mut self, mesh: &MeshState, now: Stamp) -> Vec<ObserveServing> {
+        if mesh.feature_level() < LEVEL || mesh.is_frozen() {
+            return Vec::new();
+        }
+        let now_ms = now.mesh_time_ms;
+        let mut ready = Vec::from_iter(
+            self.namespaces
+                .iter_mut()
+                .filter(|(_, memory)| memory.next_write_ms <= now_ms),
+        );
+        ready.sort_by_key(|(_, memory)| memory.next_write_ms);
+        let writes = ready.into_iter().filter_map(|(id, memory)| {
+            let stored = mesh.observations(id).map(|stored| &**stored);
+            let observed = Arc::new(self.live.observed.get(id)?.to_store(stored, now.wall_ms)?);
+            memory.paced_ms = memory.paced_ms.max(now_ms) + FLAPPING_GAP_MS;
+            memory.next_write_ms =
+                (now_ms + WRITE_GAP_MS).max(memory.paced_ms.saturating_sub(WRITE_BURST * FLAPPING_GAP_MS));
+            Some(ObserveServing {
+                observed,
+                created: memory.created,
+            })
+        });
+        writes.take(WRITES_MAX).collect()
+    }
+
+    fn follow_time(&mut self, input: &Input<'_>) {
+        let (now, last) = (input.now, self.last.replace(input.now));
+        if last.is_none() || input.leaderless_ms > 0 {
+            let lost_ms = now.wall_ms.saturating_sub(input.leaderless_ms);
+            let silent = input.mesh.peers_after(None).filter(|peer| {
+                matches!(peer.health, Health::Suspect | Health::Dead) && peer.meta.changed_wall_ms <= lost_ms
+            });
+            let expired_ms = input.expired_ms();
+            self.resumption = Resumption {
+                at_ms: now.mesh_time_ms.saturating_sub(input.leaderless_ms.min(TOLERANCE_MS)),
+                unheard: (expired_ms > 0 || input.has_restarted).then(|| Observation {
+                    is_certain: expired_ms > 0,
+                    ..Observation::new(Cause::ControlPlaneDown, now.wall_ms.saturating_sub(expired_ms))
+                }),
+                until_ms: now.wall_ms + TOLERANCE_MS,
+                silent: silent.map(|peer| peer.id.clone()).collect(),
+            };
+        }
+        let Some(last) = last else {
+            self.began_ms = now.mesh_time_ms;
+            return;
+        };
+        let elapsed_ms = now.mesh_time_ms.saturating_sub(last.mesh_time_ms);
+        let expected_ms = last.wall_ms + elapsed_ms;
+        // Mesh time may slew by a tenth.
+        if now.wall_ms.abs_diff(expected_ms) > TOLERANCE_MS + elapsed_ms / 8 {
+            self.jumped_ms = now.wall_ms;
+            let tracks = self
+                .namespaces
+                .values_mut()
+                .flat_map(|memory| memory.tracks.times_mut());
+            let entries = self
+                .live
+                .observed
+                .values_mut()
+                .flat_map(|observed| &mut observed.entries);
+            let entries = entries.flat_map(|entry| entry.until_ms.iter_mut().chain([&mut entry.since_ms]));
+            for time_ms in tracks.chain(entries).chain([&mut self.resumption.until_ms]) {
+                *time_ms = time_ms.saturating_add(now.wall_ms).saturating_sub(expected_ms);
+            }
+        }
+    }
+
+    /// Forgets deleted namespaces, and continues from the stored records of the others.
+    fn follow_namespaces(&mut self, mesh: &MeshState) {
+        let created = |id: &NamespaceId| mesh.namespace(id).map(|one| one.meta.created.revision);
+        self.namespaces.retain(|id, memory| created(id) == Some(memory.created));
+        self.live.observed.retain(|id, _| self.namespaces.contains_key(id));
+        for namespace in mesh.namespaces_after(None) {
+            let id = &namespace.id;
+            self.namespaces.entry(id.clone()).or_insert_with(|| {
+                let stored = mesh.observations(id);
+                self.live
+                    .observed
+                    .extend(stored.map(|stored| (id.clone(), Observations::clone(stored))));
+                Memory {
+                    created: namespace.meta.created.revision,
+                    tracks: stored.map(|stored| Tracks::inherit(stored)).unwrap_or_default(),
+                    ..Memory::default()
+                }
+            });
+        }
+    }
+
+    fn update_entries(&mut self, input: &Input<'_>, mut reported: Entries) {
+        let Input { mesh, now, .. } = *input;
+        let is_new_leader = now.mesh_time_ms < self.began_ms + mesh.settings().presence_suspect_after_ms;
+        // Its reporter may not have found this leader yet.
+        let is_awaited = |entry: &Observation| {
+            let is_unheard = entry
+                .owner
+                .as_ref()
+                .is_some_and(|owner| !input.reports.contains_key(owner));
+            is_new_leader && (is_unheard || matches!(entry.cause, Cause::OwnerUnreachable | Cause::RolledBack))
+        };
+        for (namespace, memory) in mesh.namespaces_after(None).zip(self.namespaces.values_mut()) {
+            let (id, before) = (&namespace.id, self.live.observed.get(&namespace.id));
+            let mut current = reported.remove(id).unwrap_or_default();
+            current.extend(own_entries(input, namespace, before));
+            if before.is_none() && current.is_empty() {
+                continue;
+            }
+            let observed = self
+                .live
+                .observed
+                .entry(id.clone())
+                .or_insert_with(|| Observations::new(id.clone()));
+            let others;
+            (memory.relapses, others) = mem::take(&mut observed.entries).into_iter().partition(is_relapse);
+            observed.entries = merge(others, current, is_awaited, now.wall_ms);
+            observed.starts.clear();
+            // No pass saw these while they lasted.
+            for entry in &observed.entries {
+                if let Observation {
+                    cause: cause @ Cause::ControlPlaneDown,
+                    since_ms,
+                    until_ms: Some(until_ms),
+                    ..
+                } = *entry
+                {
+                    remember(
+                        &mut observed.last_outage,
+                        PastOutage {
+                            cause,
+                            since_ms,
+                            until_ms,
+                        },
+                    );
+                }
+            }
+        }
+    }
+
+    /// Returns the outages that need a memory. Those of unowned, unconfirmed and stopped shards follow from records.
+    fn sight(
+        &self,
+        input: &Input<'_>,
+        mut failed_starts: BTreeMap<&ShardId, String>,
+    ) -> BTreeMap<NamespaceId, Vec<Sighting>> {
+        let Input { mesh, now, .. } = *input;
+        let mut judge = Judge::new(mesh, Some(&self.live), now.wall_ms);
+        let mut shards = judge.candidates(|peer| match peer.service() {
+            Some(service) => !(peer.is_stopped() && mesh.is_service_stopped(service.as_str())),
+            None => peer.health != Health::Unknown,
+        });
+        shards.retain(|shard| !failed_starts.contains_key(&shard.id));
+        shards.extend(failed_starts.keys().filter_map(|id| mesh.shard(id)));
+        let mut sightings = BTreeMap::<_, Vec<_>>::new();
+        for shard in shards {
+            let mut outage = judge.outage(shard);
+            if let Some(note) = failed_starts.remove(&shard.id)
+                && outage.as_ref().is_none_or(|outage| outage.cause > Cause::StartFailed)
+            {
+                let since_ms = outage.map_or(now.wall_ms, |outage| outage.since_ms);
+                outage = Some(Outage {
+                    state: State::Unserved,
+                    cause: Cause::StartFailed,
+                    since_ms,
+                    peer: None,
+                    note,
+                });
+            }
+            let outage = outage.filter(|outage| outage.state != State::Stopped && outage.cause != Cause::NoHeartbeats);
+            let Some((mut outage, range)) = outage.zip(mesh.range_of(shard)) else {
+                continue;
+            };
+            if mesh.is_braked(&shard.id, now.mesh_time_ms) {
+                outage.cause = Cause::CrashLoop;
+            }
+            outage.since_ms = outage.since_ms.max(self.jumped_ms);
+            let sighting = Sighting {
+                range,
+                epoch: shard.epoch,
+                outage,
+            };
+            sightings.entry(shard.id.namespace.clone()).or_default().push(sighting);
+        }
+        sightings
+    }
+
+    fn update_tracks(&mut self, input: &Input<'_>, mut sightings: BTreeMap<NamespaceId, Vec<Sighting>>) {
+        let (mesh, now_ms) = (input.mesh, input.now.wall_ms);
+        for (namespace, (id, memory)) in mesh.namespaces_after(None).zip(&mut self.namespaces) {
+            let sightings = sightings.remove(id).unwrap_or_default();
+            if sightings.is_empty() && memory.tracks.is_empty() && memory.relapses.is_empty() {
+                continue;
+            }
+            let has_answered = |hash, since_ms| {
+                let owner = mesh.shard_at(namespace, hash).and_then(|shard| shard.owner.as_ref());
+                owner.is_some_and(|owner| input.wall_ms_of(self.meters.answered_ms(owner)) > since_ms)
+            };
+            let observed = self
+                .live
+                .observed
+                .entry(id.clone())
+                .or_insert_with(|| Observations::new(id.clone()));
+            let relapses = memory.tracks.advance(sightings, observed, has_answered, now_ms);
+            observed
+                .entries
+                .extend(merge(mem::take(&mut memory.relapses), relapses, |_| false, now_ms));
+            observed.entries.sort();
+        }
+    }
+}
+
+/// Returns the observations of a namespace that the leader makes itself.
+fn own_entries(input: &Input<'_>, namespace: &Namespace, before: Option<&Observations>) -> Vec<Observation> {
+    let (mesh, now_ms, service) = (input.mesh, input.now.wall_ms, namespace.service_name());
+    let lasting = |cause, since_ms| {
+        let mut known = before.into_iter().flat_map(|before| before.of_owner(None));
+        let known = known.find(|entry| entry.cause == cause && entry.until_ms.is_none());
+        Observation::new(cause, known.map_or(since_ms, |entry| entry.since_ms))
+    };
+    let wants_lease = |peer: &Peer| matches!(peer.health, Health::Alive | Health::Suspect) || peer.is_starting();
+    let has_peers = || mesh.uses_heartbeats() && mesh.peers_allowed_in(namespace).any(wants_lease);
+    let mut entries = Vec::from_iter(
+        mesh.stopped_wall_ms(service)
+            .map(|at_ms| lasting(Cause::ServiceStopped, at_ms)),
+    );
+    if input.ahead.blocks(&service.parse().ok()) {
+        entries.push(lasting(Cause::RolledBack, now_ms));
+    }
+    if input.is_paused && has_peers() {
+        entries.push(lasting(Cause::LeasesPaused, now_ms));
+    }
+    // This covers peers that report no obstacles.
+    let expired_ms = input.expired_ms();
+    if expired_ms > 0 && namespace.ownership == Ownership::Exclusive && has_peers() {
+        entries.push(Observation {
+            until_ms: Some(now_ms),
+            ..Observation::new(Cause::ControlPlaneDown, now_ms.saturating_sub(expired_ms))
+        });
+    }
+    entries
+}
+
+/// Returns true if both describe one event.
+fn is_repetition(old: &Observation, new: &Observation) -> bool {
+    // A later leader would blame the control plane for any lease that expired before its time.
+    let is_lease = |entry: &Observation| matches!(entry.cause, Cause::ControlPlaneDown | Cause::LeaseExpired);
+    (old.cause == new.cause || (is_lease(old) && is_lease(new)))
+        && old.since_ms.abs_diff(new.since_ms) < TOLERANCE_MS
+        && old.until_ms.is_none_or(|until_ms| new.since_ms < until_ms)
+        && (new.keys.is_empty() || new.keys.iter().any(|(first, last)| old.touches(*first, *last)))
+}
+
+/// Continues the sorted entries of the last pass. A repeated one keeps its times and words, so that it causes no write.
+/// One that is neither repeated nor awaited ends now.
+fn merge(
+    before: Vec<Observation>,
+    mut current: Vec<Observation>,
+    is_awaited: impl Fn(&Observation) -> bool,
+    now_ms: u64,
+) -> Vec<Observation> {
+    let mut is_repeated = vec![false; before.len()];
+    for new in &mut current {
+        let first = before.partition_point(|old| old.owner < new.owner);
+        let same_owner = (first..)
+            .zip(&before[first..])
+            .take_while(|(_, old)| old.owner == new.owner);
+        let repeated = same_owner.filter(|(_, old)| is_repetition(old, new));
+        if let Some((index, old)) = repeated.min_by_key(|(_, old)| old.since_ms.abs_diff(new.since_ms)) {
+            is_repeated[index] = true;
+            (new.cause, new.since_ms) = (old.cause, old.since_ms);
+            new.note.clone_from(&old.note);
+            if old
+                .until_ms
+                .zip(new.until_ms)
+                .is_some_and(|(old, new)| old.abs_diff(new) < TOLERANCE_MS)
+            {
+                new.until_ms = old.until_ms;
+            }
+        }
+    }
+    let mut kept = BTreeMap::<_, usize>::new();
+    for (mut old, _) in before
+        .into_iter()
+        .zip(is_repeated)
+        .rev()
+        .filter(|(_, is_repeated)| !is_repeated)
+    {
+        old.until_ms = old.until_ms.or((!is_awaited(&old)).then_some(now_ms));
+        let count = kept.entry(old.owner.clone()).or_default();
+        if *count < ENDED_MAX
+            && old
+                .until_ms
+                .is_none_or(|until_ms| now_ms.abs_diff(until_ms) < ENDED_KEPT_MS)
+        {
+            *count += 1;
+            current.push(old);
+        }
+    }
+    current.sort();
+    current.dedup();
+    current
+}

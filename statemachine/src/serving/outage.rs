@@ -1,0 +1,111 @@
+//! The result for a shard that is not known to be served, and the times after which it needs attention.
+
+use statemachine_rules::is_planted;
+
+use crate::{
+    PeerId,
+    presence::Terms,
+    record::{Cause, Settings},
+};
+
+/// An outage of this length is critical, and is remembered after its end.
+pub const LONG_MS: u64 = 10_000;
+/// No ordinary move or restart takes this long.
+const NOTABLE_MS: u64 = 5_000;
+/// The time that the repair of a dead peer's shards may take.
+const REPAIR_MS: u64 = 3_000;
+
+/// The state of a shard that is not known to be served.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum State {
+    /// Its owner may still serve it.
+    Uncertain,
+    /// Clients cannot reach its keys.
+    Unserved,
+    /// It is unserved on purpose.
+    Stopped,
+}
+
+/// A shard's time without known service.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Outage {
+    /// Its present state.
+    pub state: State,
+    /// Its present cause.
+    pub cause: Cause,
+    /// Its start, which may have had another cause.
+    pub since_ms: u64,
+    /// The shard's owner.
+    pub peer: Option<PeerId>,
+    /// A peer's own words; may be empty.
+    pub note: String,
+}
+
+/// Returns the time for which a doubt is tolerated: twice the time that it takes to find a peer dead.
+#[must_use]
+pub fn grace_ms(settings: &Settings) -> u64 {
+    2 * (settings.presence_suspect_after_ms + settings.presence_lease_ms + settings.presence_drift_ms)
+}
+
+impl Outage {
+    /// Returns true if it deserves at least a warning.
+    #[must_use]
+    pub fn is_notable(&self, settings: &Settings, now_ms: u64) -> bool {
+        let age_ms = now_ms.saturating_sub(self.since_ms);
+        match (self.state, self.cause) {
+            (State::Stopped, _) => false,
+            (_, Cause::OwnerSilent | Cause::ControlPlaneDown) => true,
+            (_, Cause::NoHeartbeats) => age_ms >= grace_ms(settings),
+            _ => age_ms >= NOTABLE_MS,
+        }
+    }
+
+    /// Returns true if it has lasted longer than the mesh's own recovery takes.
+    #[must_use]
+    pub fn is_overdue(&self, settings: &Settings, now_ms: u64) -> bool {
+        let limit_ms = match (self.state, self.cause) {
+            (_, Cause::Moving) if is_planted("alarming-move") => return true,
+            (State::Stopped, _) | (State::Uncertain, Cause::NoHeartbeats | Cause::OwnerUnreachable) => return false,
+            (State::Uncertain, _) => grace_ms(settings),
+            // The owner may have served until its lease expired.
+            (State::Unserved, Cause::OwnerSilent) => {
+                Terms::of(settings).expiry_ms(settings.presence_lease_ms) + REPAIR_MS
+            }
+            (State::Unserved, _) => LONG_MS,
+        };
+        now_ms.saturating_sub(self.since_ms) >= limit_ms.max(LONG_MS)
+    }
+
+    /// Returns the cause in one sentence.
+    #[must_use]
+    pub fn describe(&self) -> String {
+        let peer = self.peer.as_ref().map_or("its owner", PeerId::as_str);
+        let sentence = match self.cause {
+            Cause::Disabled => "an operator has disabled it".to_owned(),
+            Cause::ServiceStopped => "the service was stopped".to_owned(),
+            Cause::NoOwner => "no peer has taken it yet".to_owned(),
+            Cause::RolledBack => "leases are refused, because a peer saw a history that the cluster lacks".to_owned(),
+            Cause::LeasesPaused => "leases are paused until those of the lost history have expired".to_owned(),
+            Cause::CrashLoop => "its owners keep crashing".to_owned(),
+            Cause::OwnerCrashed => format!("{peer} crashed"),
+            Cause::OwnerLeft => format!("{peer} left, and no other peer has taken it"),
+            Cause::OwnerSilent if self.state == State::Uncertain => format!("{peer} is silent, but may still serve it"),
+            Cause::OwnerSilent => format!("{peer} is silent"),
+            Cause::ControlPlaneDown if self.state == State::Uncertain => {
+                format!("{peer} has not been heard since the control plane started")
+            }
+            Cause::ControlPlaneDown => format!("the control plane was down, so {peer} lost its lease"),
+            Cause::LeaseExpired => format!("{peer} could not renew its lease"),
+            Cause::StartFailed => "its start failed".to_owned(),
+            Cause::Starting => format!("{peer} is starting"),
+            Cause::RequestsFail => format!("requests fail on {peer}"),
+            Cause::OwnerUnreachable => format!("{peer} is unreachable"),
+            Cause::Moving | Cause::Draining => format!("its move waits for {peer} to stop"),
+            Cause::NoHeartbeats => format!("{peer} has never sent a heartbeat"),
+        };
+        match self.note.as_str() {
+            "" => sentence,
+            note => format!("{sentence}: {note}"),
+        }
+    }
+}

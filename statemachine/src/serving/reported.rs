@@ -1,0 +1,254 @@
+//! Turns peers' reports into observations. A peer speaks only for its own shards, and about peers of its own service.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use statemachine_rules::is_planted;
+
+use super::{observer::Input, traffic::Meters};
+use crate::{
+    NamespaceId, PeerId,
+    presence::{FAILURE_CHARS_MAX, HeartbeatState, Obstacle, ObstacleKind, ShardCall},
+    record::{Cause, Health, MoveStep, Namespace, Observation, Ownership, Peer, Shard, ShardId},
+};
+
+/// A peer counts as responding for this time after a heartbeat or a successful request.
+const RECENT_MS: u64 = 5_000;
+/// A heartbeat this long after the first failed connection shows that the target had not just exited.
+const SURVIVED_MS: u64 = 1_000;
+
+/// The observations of each namespace.
+pub(super) type Entries = BTreeMap<NamespaceId, Vec<Observation>>;
+
+/// The last time from which this leader could grant leases.
+#[derive(Debug, Default)]
+pub(super) struct Resumption {
+    /// A lease that expired before this time had no leader to renew it.
+    pub until_ms: u64,
+    /// The peers that an earlier leader had already found silent.
+    pub silent: BTreeSet<PeerId>,
+    /// Its mesh time.
+    pub at_ms: u64,
+    /// Applies to each live peer until its next heartbeat, if the leases may have expired.
+    pub unheard: Option<Observation>,
+}
+
+/// Sorts ranges of hashes, and joins adjacent ones.
+pub(super) fn join_ranges(keys: &mut Vec<(u64, u64)>) {
+    keys.sort_unstable();
+    keys.dedup_by(|next, range| {
+        let is_adjacent = next.0 <= range.1.saturating_add(1);
+        if is_adjacent {
+            range.1 = range.1.max(next.1);
+        }
+        is_adjacent
+    });
+}
+
+/// Returns a peer's words with its name, within the limit of a note.
+fn quote(peer: &PeerId, words: &str) -> String {
+    format!("{peer} reports: {words}")
+        .chars()
+        .take(FAILURE_CHARS_MAX)
+        .collect()
+}
+
+/// One peer's report that it cannot reach another.
+struct Complaint<'a> {
+    reporter: &'a PeerId,
+    entry: Observation,
+}
+
+/// Reads the heartbeats of one pass.
+pub(super) struct Reader<'a> {
+    input: &'a Input<'a>,
+    resumption: &'a Resumption,
+    entries: Entries,
+    complaints: BTreeMap<&'a PeerId, Vec<Complaint<'a>>>,
+    /// The number of live peers that each reporter cannot reach.
+    targets: BTreeMap<&'a PeerId, usize>,
+    /// The shards whose start has failed on their owners, with the errors.
+    pub failed_starts: BTreeMap<&'a ShardId, String>,
+}
+
+impl<'a> Reader<'a> {
+    pub fn new(input: &'a Input<'a>, resumption: &'a Resumption) -> Self {
+        Self {
+            input,
+            resumption,
+            entries: Entries::new(),
+            complaints: BTreeMap::new(),
+            targets: BTreeMap::new(),
+            failed_starts: BTreeMap::new(),
+        }
+    }
+
+    pub fn read(&mut self, peer: &'a Peer, heartbeat: &'a HeartbeatState) {
+        let (mesh, report) = (self.input.mesh, &heartbeat.report);
+        let is_recent = heartbeat.last_ms + RECENT_MS > self.input.now.mesh_time_ms;
+        let is_present = peer.health == Health::Alive || (peer.health == Health::Suspect && is_recent);
+        if !is_present || is_planted("ignored-obstacles") {
+            return;
+        }
+        for failure in report
+            .failures
+            .iter()
+            .filter(|failure| failure.call == ShardCall::Start)
+        {
+            if mesh
+                .shard(&failure.id)
+                .is_some_and(|shard| shard.owner.as_ref() == Some(&peer.id))
+            {
+                self.failed_starts.insert(&failure.id, quote(&peer.id, &failure.error));
+            }
+        }
+        for obstacle in &report.obstacles {
+            let heard_ms = self.input.wall_ms_of(heartbeat.last_ms);
+            let since_ms = heard_ms.saturating_sub(obstacle.age_ms);
+            let entry = Observation {
+                owner: Some(peer.id.clone()),
+                until_ms: obstacle
+                    .lasted_ms
+                    .map(|lasted_ms| since_ms.saturating_add(lasted_ms).min(heard_ms)),
+                note: obstacle.detail.clone(),
+                ..Observation::new(self.cause_of(&peer.id, &obstacle.kind, since_ms), since_ms)
+            };
+            match (&obstacle.kind, &obstacle.namespace) {
+                (ObstacleKind::Unreachable(target), _) => self.read_complaint(peer, target, entry),
+                (_, Some(id)) => {
+                    if let Some(namespace) = mesh.namespace(id).filter(|one| one.allows_service_of(peer)) {
+                        self.add(namespace, obstacle, entry);
+                    }
+                }
+                (_, None) => mesh
+                    .owned_namespaces(&peer.id)
+                    .for_each(|one| self.add(one, obstacle, entry.clone())),
+            }
+        }
+    }
+
+    /// Adds the observations of peers that have not been heard since the resumption. Returns false if none is left.
+    pub fn read_unheard(&mut self) -> bool {
+        let (Input { mesh, reports, .. }, Some(entry)) = (self.input, &self.resumption.unheard) else {
+            return false;
+        };
+        let at_ms = self.resumption.at_ms;
+        let is_unheard = |id: &PeerId| reports.get(id).is_none_or(|state| state.last_ms < at_ms);
+        let mut has_any = false;
+        for peer in mesh
+            .peers_after(None)
+            .filter(|peer| peer.health == Health::Alive && is_unheard(&peer.id))
+        {
+            has_any = true;
+            for namespace in mesh
+                .owned_namespaces(&peer.id)
+                .filter(|one| one.ownership == Ownership::Exclusive)
+            {
+                let entry = Observation {
+                    owner: Some(peer.id.clone()),
+                    ..entry.clone()
+                };
+                self.entries.entry(namespace.id.clone()).or_default().push(entry);
+            }
+        }
+        has_any
+    }
+
+    fn cause_of(&self, peer: &PeerId, kind: &ObstacleKind, since_ms: u64) -> Cause {
+        let Resumption { until_ms, silent, .. } = self.resumption;
+        match kind {
+            ObstacleKind::NoLease if since_ms < *until_ms && !silent.contains(peer) => Cause::ControlPlaneDown,
+            ObstacleKind::NoLease => Cause::LeaseExpired,
+            ObstacleKind::Starting => Cause::Starting,
+            ObstacleKind::Failing => Cause::RequestsFail,
+            ObstacleKind::Unreachable(_) => Cause::OwnerUnreachable,
+            ObstacleKind::Draining => Cause::Draining,
+            ObstacleKind::Holding => Cause::Moving,
+        }
+    }
+
+    fn add(&mut self, namespace: &Namespace, obstacle: &Obstacle, mut entry: Observation) {
+        let mesh = self.input.mesh;
+        let is_concerned = |shard: &&Shard| {
+            let is_stopping = shard
+                .moving
+                .as_ref()
+                .is_some_and(|moving| moving.step == MoveStep::Stopping);
+            (entry.until_ms.is_some() || shard.owner == entry.owner) && (is_stopping || entry.cause != Cause::Draining)
+        };
+        let shards = obstacle
+            .shards
+            .iter()
+            .filter_map(|index| mesh.numbered(&namespace.id, *index));
+        let ranges = shards.filter(is_concerned).filter_map(|shard| mesh.range_of(shard));
+        entry.keys = ranges.map(|range| (range.first, range.last)).collect();
+        join_ranges(&mut entry.keys);
+        let is_harmless = obstacle.kind == ObstacleKind::NoLease && namespace.ownership == Ownership::Affinity;
+        if !is_harmless && entry.keys.is_empty() == obstacle.shards.is_empty() {
+            self.entries.entry(namespace.id.clone()).or_default().push(entry);
+        }
+    }
+
+    fn read_complaint(&mut self, reporter: &'a Peer, target: &PeerId, mut entry: Observation) {
+        let is_sibling = |target: &&Peer| target.service() == reporter.service();
+        let Some(target) = self.input.mesh.peer(target).filter(is_sibling) else {
+            return;
+        };
+        // Registered peers share no service.
+        let Some(joined) = target.joined.as_ref().filter(|joined| !joined.has_left()) else {
+            return;
+        };
+        entry.owner = Some(target.id.clone());
+        entry.note = quote(&reporter.id, &entry.note);
+        entry.since_ms = entry.since_ms.max(joined.at.wall_ms);
+        let reporter = &reporter.id;
+        if entry.until_ms.is_none_or(|until_ms| until_ms > entry.since_ms) {
+            *self.targets.entry(reporter).or_default() += usize::from(target.health == Health::Alive);
+            self.complaints
+                .entry(&target.id)
+                .or_default()
+                .push(Complaint { reporter, entry });
+        }
+    }
+
+    /// Returns one observation of a peer that others cannot reach. A lone reporter that cannot reach several peers may
+    /// have a broken network itself. It casts doubt only on those that answer no request.
+    fn weigh(&self, target: &PeerId, mut complaints: Vec<Complaint<'_>>, meters: &Meters) -> Option<Observation> {
+        if complaints.iter().any(|one| one.entry.until_ms.is_none()) {
+            complaints.retain(|one| one.entry.until_ms.is_none());
+        }
+        let first = complaints.iter().min_by_key(|one| one.entry.since_ms)?;
+        let is_certain = complaints.iter().any(|other| other.reporter != first.reporter)
+            || self.targets.get(first.reporter).is_none_or(|targets| *targets <= 1);
+        let answers = meters.answered_ms(target) + RECENT_MS > self.input.now.mesh_time_ms;
+        (is_certain || !answers).then(|| Observation {
+            is_certain,
+            until_ms: complaints.iter().filter_map(|one| one.entry.until_ms).max(),
+            ..first.entry.clone()
+        })
+    }
+
+    /// Returns all observations.
+    pub fn finish(&mut self, meters: &Meters) -> Entries {
+        let Input { mesh, reports, .. } = self.input;
+        for (target, complaints) in std::mem::take(&mut self.complaints) {
+            let Some(entry) = self.weigh(target, complaints, meters) else {
+                continue;
+            };
+            let heard_ms = reports
+                .get(target)
+                .map_or(0, |state| self.input.wall_ms_of(state.last_ms));
+            let is_silent = mesh.peer(target).is_some_and(|peer| peer.health != Health::Alive);
+            for namespace in mesh.owned_namespaces(target) {
+                // The records tell of a peer that has exited, unless it might serve without a lease.
+                if heard_ms > entry.since_ms + SURVIVED_MS || (is_silent && namespace.ownership == Ownership::Affinity)
+                {
+                    self.entries
+                        .entry(namespace.id.clone())
+                        .or_default()
+                        .push(entry.clone());
+                }
+            }
+        }
+        std::mem::take(&mut self.entries)
+    }
+}

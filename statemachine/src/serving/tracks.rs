@@ -1,0 +1,263 @@
+//! Follows each outage through changes of its owner and its cause, so that a restart does not reset its clock.
+//!
+//! A new process looks healthy until it fails too. After repeated failures, its keys therefore stay unserved until it
+//! has proven itself. The outage then ends at the time from which it looked healthy.
+
+use std::collections::BTreeMap;
+
+use statemachine_rules::is_planted;
+
+use super::{
+    outage::{LONG_MS, Outage, State},
+    reported::join_ranges,
+};
+use crate::record::{Cause, HashRange, Observation, Observations, OutageStart, PastOutage};
+
+/// An owner that reports no trouble for this long has recovered.
+const PROBATION_MS: u64 = 5_000;
+/// Outages with a shorter gap are one.
+const GAP_MS: u64 = 1_000;
+
+#[derive(Debug, Clone)]
+struct Track {
+    start: OutageStart,
+    was_unserved: bool,
+    /// The time from which the keys have looked served.
+    served_ms: Option<u64>,
+    /// The shard's epoch at the last failure of an owner's program.
+    failed_epoch: Option<u64>,
+    /// The repeated failure that counts until an owner has proven itself. It has no keys.
+    relapse: Option<Observation>,
+}
+
+/// The outages of one namespace, by their last hash.
+#[derive(Debug, Default)]
+pub(super) struct Tracks(BTreeMap<u64, Track>);
+
+/// A shard's outage according to this pass alone.
+pub(super) struct Sighting {
+    pub range: HashRange,
+    pub epoch: u64,
+    pub outage: Outage,
+}
+
+/// Returns true for the observations that [`Tracks::advance`] returns.
+pub(super) fn is_relapse(entry: &Observation) -> bool {
+    entry.owner.is_none() && !entry.keys.is_empty()
+}
+
+/// Remembers a long outage, unless a later one is known. Outages that overlap are one.
+pub(super) fn remember(last: &mut Option<PastOutage>, new: PastOutage) {
+    if new.until_ms.saturating_sub(new.since_ms) < LONG_MS {
+        return;
+    }
+    *last = Some(match *last {
+        Some(old) if new.until_ms < old.since_ms => old,
+        Some(old) if new.since_ms <= old.until_ms => PastOutage {
+            until_ms: old.until_ms.max(new.until_ms),
+            ..if new.since_ms < old.since_ms { new } else { old }
+        },
+        Some(_) | None => new,
+    });
+}
+
+impl Track {
+    fn new(start: OutageStart) -> Self {
+        Self {
+            start,
+            was_unserved: false,
+            served_ms: None,
+            failed_epoch: None,
+            relapse: None,
+        }
+    }
+
+    fn next(before: Option<&Self>, Sighting { range, epoch, outage }: Sighting, now_ms: u64) -> Self {
+        let Outage { cause, since_ms, .. } = outage;
+        let start = OutageStart {
+            keys: (range.first, range.last),
+            since_ms,
+            cause,
+        };
+        let is_failure = matches!(
+            cause,
+            Cause::OwnerCrashed | Cause::CrashLoop | Cause::StartFailed | Cause::RequestsFail
+        );
+        let continues = |before: &&Self| {
+            before.served_ms.is_none_or(|served_ms| since_ms <= served_ms + GAP_MS)
+                || before.relapse.is_some()
+                || (is_failure && before.failed_epoch.is_some())
+        };
+        let mut track = before.filter(continues).cloned().unwrap_or_else(|| Self::new(start));
+        let is_repeated = track
+            .failed_epoch
+            .is_some_and(|failed| failed != epoch || track.served_ms.is_some());
+        let relapse = match cause {
+            Cause::CrashLoop | Cause::StartFailed => Some(cause),
+            Cause::OwnerCrashed if is_repeated => Some(Cause::CrashLoop),
+            Cause::RequestsFail if is_repeated => Some(cause),
+            _ => None,
+        };
+        // An owner that has lasted may have another trouble.
+        if cause != Cause::OwnerCrashed && since_ms + PROBATION_MS <= now_ms {
+            track.relapse.take_if(|old| old.cause != cause);
+        }
+        if let Some(cause) = relapse.filter(|cause| track.relapse.as_ref().is_none_or(|old| *cause < old.cause)) {
+            track.relapse = Some(Observation {
+                note: outage.note,
+                ..Observation::new(cause, since_ms)
+            });
+        }
+        // Reported times vary a little with each heartbeat.
+        if since_ms + GAP_MS < track.start.since_ms {
+            track.start = start;
+        }
+        track.start.keys = start.keys;
+        track.was_unserved |= outage.state == State::Unserved;
+        track.served_ms = None;
+        track.failed_epoch = is_failure.then_some(epoch).or(track.failed_epoch);
+        track
+    }
+}
+
+impl Tracks {
+    /// Continues the outages that an earlier leader has stored.
+    pub fn inherit(stored: &Observations) -> Self {
+        let track = |start: &OutageStart| {
+            let mut relapses = stored
+                .entries
+                .iter()
+                .filter(|one| is_relapse(one) && one.until_ms.is_none());
+            let relapse = relapses.find(|one| one.touches(start.keys.0, start.keys.1));
+            let relapse = relapse.map(|one| Observation {
+                keys: Vec::new(),
+                ..one.clone()
+            });
+            (
+                start.keys.1,
+                Track {
+                    relapse,
+                    ..Track::new(*start)
+                },
+            )
+        };
+        Self(stored.starts.iter().map(track).collect())
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    /// Returns all times, so that they can follow a jump of the clock.
+    pub fn times_mut(&mut self) -> impl Iterator<Item = &mut u64> {
+        self.0.values_mut().flat_map(|track| {
+            let relapse_ms = track.relapse.as_mut().map(|relapse| &mut relapse.since_ms);
+            [Some(&mut track.start.since_ms), track.served_ms.as_mut(), relapse_ms]
+                .into_iter()
+                .flatten()
+        })
+    }
+
+    fn overlapping(&self, (first, last): (u64, u64)) -> Option<&Track> {
+        let (_, track) = self.0.range(first..).next()?;
+        (track.start.keys.0 <= last).then_some(track)
+    }
+
+    /// Updates the starts and the last outage of `observed`, and returns the repeated failures.
+    ///
+    /// `has_answered` tells if the owner of a hash has reported a successful request after a time.
+    pub fn advance(
+        &mut self,
+        sightings: Vec<Sighting>,
+        observed: &mut Observations,
+        has_answered: impl Fn(u64, u64) -> bool,
+        now_ms: u64,
+    ) -> Vec<Observation> {
+        if is_planted("restarted-outage-clock") {
+            return Vec::new();
+        }
+        let before = std::mem::take(self);
+        for sighting in sightings {
+            let HashRange { first, last } = sighting.range;
+            self.0
+                .insert(last, Track::next(before.overlapping((first, last)), sighting, now_ms));
+        }
+        let mut relapses = Vec::new();
+        for (last, mut track) in before.0 {
+            let OutageStart { keys, since_ms, cause } = track.start;
+            if self.overlapping(keys).is_some() {
+                continue;
+            }
+            let until_ms = *track.served_ms.get_or_insert(now_ms);
+            let is_over = now_ms >= until_ms + PROBATION_MS;
+            // An owner that cannot start one shard still answers for its others.
+            let needs_start = track
+                .relapse
+                .as_ref()
+                .is_some_and(|one| one.cause == Cause::StartFailed);
+            if is_over || (!needs_start && has_answered(last, until_ms)) {
+                track.failed_epoch = None;
+                if let Some(relapse) = track.relapse.take() {
+                    add_keys(
+                        &mut relapses,
+                        &Observation {
+                            until_ms: Some(until_ms),
+                            ..relapse
+                        },
+                        keys,
+                    );
+                }
+            }
+            if track.was_unserved && track.relapse.is_none() {
+                remember(
+                    &mut observed.last_outage,
+                    PastOutage {
+                        cause,
+                        since_ms,
+                        until_ms,
+                    },
+                );
+            }
+            self.0.extend((!is_over).then_some((last, track)));
+        }
+        observed.starts.clear();
+        for track in self
+            .0
+            .values()
+            .filter(|track| track.served_ms.is_none() || track.relapse.is_some())
+        {
+            add_start(&mut observed.starts, track.start);
+            if let Some(relapse) = &track.relapse {
+                add_keys(&mut relapses, relapse, track.start.keys);
+            }
+        }
+        relapses.iter_mut().for_each(|entry| join_ranges(&mut entry.keys));
+        relapses
+    }
+}
+
+fn add_start(starts: &mut Vec<OutageStart>, new: OutageStart) {
+    match starts.last_mut() {
+        Some(last) if (last.keys.1.checked_add(1), last.since_ms) == (Some(new.keys.0), new.since_ms) => {
+            last.keys.1 = new.keys.1
+        }
+        Some(_) | None => starts.push(new),
+    }
+}
+
+/// Adds keys to the equal entry. Every shard reads all these entries, so beyond a limit any with the cause will do.
+fn add_keys(entries: &mut Vec<Observation>, new: &Observation, keys: (u64, u64)) {
+    let is_full = entries.len() >= Observations::ENTRIES_MAX / 2;
+    let is_like = |one: &Observation| (one.cause, one.until_ms.is_some()) == (new.cause, new.until_ms.is_some());
+    let is_equal = |one: &Observation| {
+        is_like(one) && (one.since_ms, one.until_ms, &one.note) == (new.since_ms, new.until_ms, &new.note)
+    };
+    let index = entries.iter().position(is_equal);
+    match index.or_else(|| entries.iter().position(is_like).filter(|_| is_full)) {
+        Some(index) => entries[index].keys.push(keys),
+        None => entries.push(Observation {
+            keys: vec![keys],
+            ..new.clone()
+        }),
+    }
+}
