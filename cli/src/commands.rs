@@ -25,12 +25,14 @@ mod peers;
 mod presence;
 mod replication;
 mod sentinel;
+mod services;
 mod shards;
 mod status;
 mod support;
 mod upgrade;
 mod version;
 mod watch;
+mod why;
 
 use clap::Subcommand;
 
@@ -89,8 +91,13 @@ pub enum Command {
     /// Show the leader or transfer leadership
     #[command(subcommand)]
     Leader(leader::Verb),
-    /// Show the mesh's status: quorum, leader, lag, alarms
-    Status,
+    /// Show the mesh's status: services, quorum, leader, lag, alarms
+    Status(status::Args),
+    /// Show each service's served keys, peers, requests and moves
+    #[command(subcommand, visible_alias = "service")]
+    Services(services::Verb),
+    /// Show a key's owners and outages, with their causes
+    Why(why::Args),
     /// Finalize an upgrade after every node runs the new release
     #[command(subcommand)]
     Upgrade(upgrade::Verb),
@@ -172,7 +179,9 @@ pub async fn run(app: &mut App<'_>, command: Command, tree: fn() -> clap::Comman
         Command::Alarms(verb) => alarms::run(app, verb).await,
         Command::Members(verb) => members::run(app, verb).await,
         Command::Leader(verb) => leader::run(app, verb).await,
-        Command::Status => status::run(app).await,
+        Command::Status(args) => status::run(app, args).await,
+        Command::Services(verb) => services::run(app, verb).await,
+        Command::Why(args) => why::run(app, args).await,
         Command::Upgrade(verb) => upgrade::run(app, verb).await,
         Command::Backup(verb) => backup::run(app, verb).await,
         Command::Login(args) => login::run(app, args).await,

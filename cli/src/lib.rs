@@ -45,6 +45,7 @@ mod peers;
 mod preview;
 mod progress;
 mod prompt;
+mod services;
 mod silent;
 mod staged;
 mod streams;

@@ -9,8 +9,9 @@ use proto::v1::{
     Approval, AuditCheckpoint, AuditRecord, Cluster, ClusterTrailEntry, ConfigVersion, ListApprovalsResponse,
     ListAuditCheckpointsResponse, ListAuditRecordsResponse, ListClusterTrailResponse, ListClustersResponse,
     ListConfigVersionsResponse, ListNamespacesResponse, ListOperationsResponse, ListPeersResponse,
-    ListPresenceResponse, ListRebalancePlansResponse, ListShardHistoryResponse, ListShardsResponse, ListTailResponse,
-    Namespace, Operation, Peer, Presence, RebalancePlan, Shard, TailEntry, list_shard_history_response,
+    ListPresenceResponse, ListRebalancePlansResponse, ListServicesResponse, ListShardHistoryResponse,
+    ListShardsResponse, ListTailResponse, Namespace, Operation, Peer, Presence, RebalancePlan, Service, Shard,
+    TailEntry, list_shard_history_response,
 };
 
 use crate::{
@@ -83,6 +84,7 @@ listing!(
     ListConfigVersionsResponse: ConfigVersion,
     ListNamespacesResponse: Namespace,
     ListShardsResponse: Shard,
+    ListServicesResponse: Service,
     ListShardHistoryResponse: list_shard_history_response::Entry,
     ListRebalancePlansResponse: RebalancePlan,
     ListTailResponse: TailEntry,

@@ -9,6 +9,7 @@ pub mod config;
 pub mod diff;
 pub mod distribution;
 pub(crate) mod errors;
+mod findings;
 pub mod history;
 pub mod json;
 pub mod levels;
@@ -22,6 +23,8 @@ pub mod rebalance;
 pub(crate) mod record;
 pub mod replication;
 mod revocations;
+pub mod services;
+pub mod serving;
 pub mod shards;
 pub mod status;
 pub mod style;
@@ -29,6 +32,7 @@ pub mod table;
 pub mod time;
 pub mod upgrade;
 pub mod watch;
+pub mod why;
 
 use std::{borrow::Cow, collections::BTreeMap};
 
@@ -170,6 +174,13 @@ pub fn format_count(number: u64, one: &str) -> String {
         1 => format!("1 {one}"),
         more => format!("{more} {one}s"),
     }
+}
+
+/// Formats the non-zero counts: `3 active, 1 cordoned`.
+fn format_counts(kinds: &[(u32, &str)]) -> String {
+    let nonzero = kinds.iter().filter(|(count, _)| *count > 0);
+    let parts: Vec<String> = nonzero.map(|(count, kind)| format!("{count} {kind}")).collect();
+    parts.join(", ")
 }
 
 /// Formats an enum value for tables, in lower case. An unknown value from a newer server becomes `-`.

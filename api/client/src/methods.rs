@@ -321,6 +321,12 @@ methods! {
     read list_shard_loads = ListShardLoads("PresenceService", "ListShardLoads"): ListShardLoadsRequest -> ListShardLoadsResponse;
     /// Returns the load over a namespace's key hashes during the last hour.
     read get_shard_heat = GetShardHeat("PresenceService", "GetShardHeat"): GetShardHeatRequest -> GetShardHeatResponse;
+    /// Lists the services, each with the share of its keys that is served.
+    read list_services = ListServices("ServingService", "ListServices"): ListServicesRequest -> ListServicesResponse;
+    /// Returns one service.
+    read get_service = GetService("ServingService", "GetService"): GetServiceRequest -> Service;
+    /// Returns a key's owners and outages during a period.
+    read explain_key = ExplainKey("ServingService", "ExplainKey"): ExplainKeyRequest -> KeyTimeline;
     /// Lists plans, newest first, without their moves.
     read list_rebalance_plans = ListRebalancePlans("RebalanceService", "ListRebalancePlans"): ListRebalancePlansRequest -> ListRebalancePlansResponse;
     /// Returns a plan with its moves.

@@ -33,6 +33,7 @@ pub fn peer(peer: &Peer) -> v1::Peer {
         weight: spec.weight,
         status: status.into(),
         health: health.into(),
+        stopped: peer.is_stopped(),
         version: meta.version,
         etag: meta.etag().to_string(),
         operation: peer.operation.as_ref().map(ToString::to_string).unwrap_or_default(),

@@ -2,23 +2,38 @@
 
 use std::time::Duration;
 
-use api_client::{CallOptions, Client, methods::GetStatus};
-use proto::v1::{GetStatusRequest, Status, node::Role};
+use api_client::{
+    CallOptions, Client,
+    methods::{GetStatus, ListServices},
+};
+use proto::v1::{GetStatusRequest, ListServicesRequest, Status, node::Role};
 
 use crate::{
     app::App,
     failure::Failure,
+    listing::PAGE_MAX,
     nodes,
-    output::{Format, json, sanitize, status},
-    values::Freshness,
+    output::{self, DisplayOptions, Format, json, sanitize, status},
+    services,
+    values::{self, Freshness},
 };
 
 /// Timeout for fetching the other nodes' warnings.
 const WARNINGS_TIMEOUT: Duration = Duration::from_secs(1);
+/// Timeout for fetching the services. The rest of the status must not wait long for them.
+const SERVICES_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Arguments of `mesh status`.
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// Show this service in full, and ignore the findings of other services
+    #[arg(long, value_name = "NAME", value_parser = values::id)]
+    service: Option<String>,
+}
 
 /// Prints the leader's view of the status if the leader responds, otherwise the contacted node's own view. Exits with
 /// code 1 if the mesh is unhealthy; after a local read, only if writes have stopped.
-pub async fn run(app: &mut App<'_>) -> Result<(), Failure> {
+pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let client = app.client()?;
     let options = CallOptions {
         consistency: Some(app.freshness().into()),
@@ -33,7 +48,16 @@ pub async fn run(app: &mut App<'_>) -> Result<(), Failure> {
             why.describe()
         ),
     };
-    let response = response.message;
+    let mut response = response.message;
+    // Only the leader knows the services.
+    let asks_leader = matches!(app.freshness(), Freshness::Linearizable) && status::outage(&response).is_none();
+    let mut service = None;
+    if let Some(name) = &args.service {
+        keep_service(&mut response, name);
+        if asks_leader {
+            service = Some(services::get(&client, name.clone()).await?);
+        }
+    }
     let display = app.display_options();
     let text = match app.format() {
         Format::Json => json::pretty(&response)?,
@@ -42,7 +66,12 @@ pub async fn run(app: &mut App<'_>) -> Result<(), Failure> {
         Format::Name => format!("mesh/{}\n", sanitize(&response.mesh)),
         Format::Table | Format::Wide => {
             let warnings = collect_warnings(&client, &response).await;
-            status::render(&response, &warnings, &transport, display)
+            let services = match &service {
+                Some(service) => output::services::render_state(service, display),
+                None if asks_leader => list_services(&client, display).await,
+                None => String::new(),
+            };
+            status::render(&response, &services, &warnings, &transport, display)
         }
     };
     app.print(&text)?;
@@ -51,9 +80,49 @@ pub async fn run(app: &mut App<'_>) -> Result<(), Failure> {
         Freshness::Linearizable => status::unhealthy_reason(&response),
         Freshness::Local => status::outage(&response),
     };
+    let subject = args
+        .service
+        .map_or_else(|| "the mesh".to_owned(), |name| format!("service {name}"));
     match failure {
         None => Ok(()),
-        Some((why, hint)) => Err(Failure::new("unhealthy", format!("the mesh is unhealthy: {why}"), hint)),
+        Some((why, hint)) => Err(Failure::new(
+            "unhealthy",
+            format!("{subject} is unhealthy: {why}"),
+            hint,
+        )),
+    }
+}
+
+/// Removes the findings of other services, and their effect on the health.
+fn keep_service(status: &mut Status, name: &str) {
+    let before = status.findings.len();
+    status
+        .findings
+        .retain(|found| found.service.is_empty() || found.service == name);
+    if status.findings.len() < before {
+        let health = match status.findings.first().map(|worst| worst.severity.as_str()) {
+            Some("critical") => "unhealthy",
+            Some("warning") => "degraded",
+            _ => "healthy",
+        };
+        health.clone_into(&mut status.health);
+    }
+}
+
+/// Returns the table of services, or the reason for its absence. Older nodes have no such table.
+async fn list_services(client: &Client, display: DisplayOptions) -> String {
+    let request = ListServicesRequest {
+        limit: PAGE_MAX,
+        ..ListServicesRequest::default()
+    };
+    let options = CallOptions {
+        timeout: Some(SERVICES_TIMEOUT),
+        ..CallOptions::default()
+    };
+    match client.call::<ListServices>(request, options).await {
+        Ok(response) => output::services::render_worst(response.message, display),
+        Err(error) if error.code() == "unimplemented" => String::new(),
+        Err(error) => format!("cannot list the services: {}\n", sanitize(error.detail())),
     }
 }
 

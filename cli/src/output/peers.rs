@@ -23,11 +23,12 @@ pub fn status(status: peer::Status) -> Text {
 }
 
 /// The health as tables show it.
-pub fn health(health: peer::Health) -> Text {
+pub fn health(health: peer::Health, is_stopped: bool) -> Text {
     let text = Text::from(enum_label(health.as_str_name()));
     match health {
         peer::Health::Alive => text.styled(style::GREEN),
         peer::Health::Suspect => text.styled(style::YELLOW),
+        peer::Health::Dead if is_stopped => Text::new("stopped").styled(style::DIM),
         peer::Health::Dead => text.styled(style::RED),
         peer::Health::Unknown | peer::Health::Unspecified => text,
     }
@@ -72,7 +73,7 @@ impl Show for Peer {
         let mut row = vec![
             Text::new(&self.id),
             status(self.status()),
-            health(self.health()),
+            health(self.health(), self.stopped),
             Text::new(&self.role),
             Text::new(&self.region),
             Text::new(&self.zone),
@@ -107,7 +108,7 @@ impl Show for Peer {
             ("id", Text::new(&self.id)),
             ("status", status(self.status())),
             ("reason", Text::new(&self.status_reason)),
-            ("health", health(self.health())),
+            ("health", health(self.health(), self.stopped)),
             ("cluster", Text::new(&self.cluster)),
             ("service", Text::new(&self.service)),
             ("role", Text::new(&self.role)),

@@ -74,7 +74,7 @@ impl Show for Presence {
         };
         let mut row = vec![
             Text::new(&self.peer),
-            peers::health(self.health()),
+            peers::health(self.health(), self.stopped),
             condition(self.condition()),
             if display.wide {
                 rfc3339(heard).into()

@@ -1,11 +1,13 @@
 //! Shards and their history.
 
-use proto::v1::{FencingToken, HashRange, Shard, ShardChange, list_shard_history_response::Entry, shard};
+use proto::v1::{
+    FencingToken, HashRange, Shard, ShardChange, list_shard_history_response::Entry, serving::State, shard,
+};
 
 use super::{
     DisplayOptions, Show, enum_label,
     record::MutableRecord,
-    style,
+    serving, style,
     table::Text,
     time::{relative, rfc3339},
 };
@@ -24,6 +26,14 @@ pub fn status(status: shard::Status) -> Text {
         shard::Status::Paused => text.styled(style::YELLOW),
         shard::Status::Disabled => text.styled(style::RED),
         shard::Status::Unspecified => text,
+    }
+}
+
+/// Returns the status for a table. A shard that is not known to be served is never `active`.
+fn served_status(shard: &Shard) -> Text {
+    match (&shard.serving, shard.status()) {
+        (Some(fact), shard::Status::Active) if fact.state() != State::Served => serving::state(fact),
+        (_, recorded) => status(recorded),
     }
 }
 
@@ -129,7 +139,7 @@ impl Show for Shard {
         let mut row = vec![
             Text::from(id(self)),
             owner(&self.owner),
-            status(self.status()),
+            served_status(self),
             Text::from(token(self.token.as_ref())),
             Text::new(&self.replicas.join(",")),
             Text::new(&describe_move(self)),
@@ -173,7 +183,13 @@ impl Show for Shard {
         let mut lines = vec![("shard", Text::from(id(self)))];
         lines.extend(self.optional_cells());
         lines.extend([
-            ("status", status(self.status())),
+            ("status", served_status(self)),
+            (
+                "serving",
+                self.serving
+                    .as_ref()
+                    .map_or_else(|| Text::new(""), |fact| serving::describe(fact, display)),
+            ),
             ("owner", owner(&self.owner)),
             ("endpoints", super::join_quoted(&self.owner_endpoints, ", ").into()),
             ("replicas", Text::new(&self.replicas.join(", "))),
@@ -275,13 +291,17 @@ impl Show for Entry {
     }
 }
 
-/// Returns the actor's reason, followed by the plan that moved the shard and its reason for that move.
+/// Returns the actor's reason, the plan that moved the shard with its reason, and any outage at that time.
 fn reason(entry: &Entry) -> Text {
     let plan = match entry.plan.as_str() {
         "" => String::new(),
         id => format!("plan {id}"),
     };
-    let parts = [entry.reason.as_str(), &plan, &entry.why]
+    let outage = match &entry.previous_serving {
+        Some(fact) if fact.state() == State::Unserved => format!("was unserved: {}", fact.detail),
+        Some(_) | None => String::new(),
+    };
+    let parts = [entry.reason.as_str(), &plan, &entry.why, &outage]
         .into_iter()
         .filter(|part| !part.is_empty());
     parts.collect::<Vec<_>>().join("; ").into()

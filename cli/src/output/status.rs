@@ -3,7 +3,7 @@
 use proto::v1::{Node, Status, node, status::Finding};
 
 use super::{
-    DisplayOptions, alarms, distribution, enum_label, sanitize, style,
+    DisplayOptions, alarms, distribution, enum_label, findings, format_counts, sanitize, style,
     table::{self, Text},
     time::{relative, rfc3339},
 };
@@ -78,7 +78,14 @@ fn voter_count(status: &Status) -> usize {
 }
 
 /// Lays out the whole screen. Each warning is paired with its node. `transport` is the protocol of the response.
-pub fn render(status: &Status, warnings: &[(u64, String)], transport: &str, display: DisplayOptions) -> String {
+/// `services` is the part about services, which comes first.
+pub fn render(
+    status: &Status,
+    services: &str,
+    warnings: &[(u64, String)],
+    transport: &str,
+    display: DisplayOptions,
+) -> String {
     let has_notices = status.findings.iter().any(|found| found.severity == "notice");
     let suffix = match (status.alarms.is_empty(), warnings.is_empty() && !has_notices) {
         (false, _) => ", with alarms",
@@ -101,6 +108,10 @@ pub fn render(status: &Status, warnings: &[(u64, String)], transport: &str, disp
         sanitize(&status.mesh),
         sanitize(&status.cluster)
     );
+    if !services.is_empty() {
+        out.push_str(services);
+        out.push('\n');
+    }
     out.push_str(&table::fields(&summary(status, transport, display), display));
     out.push('\n');
     out.push_str(&table::rows(
@@ -110,7 +121,7 @@ pub fn render(status: &Status, warnings: &[(u64, String)], transport: &str, disp
     ));
     if !status.findings.is_empty() {
         out.push('\n');
-        out.push_str(&findings(status, display));
+        out.push_str(&findings::render(&status.findings, &status.alarms, display));
     }
     if !status.alarms.is_empty() {
         out.push('\n');
@@ -133,24 +144,6 @@ pub fn render(status: &Status, warnings: &[(u64, String)], transport: &str, disp
         out.push_str(&table::rows(&["node", "warning"], warnings, display));
     }
     out
-}
-
-/// Lists the findings, each with its detail and its next step. The table of alarms has the details of those.
-fn findings(status: &Status, display: DisplayOptions) -> String {
-    let mut lines = Vec::new();
-    for found in &status.findings {
-        let (label, colour) = match found.severity.as_str() {
-            "critical" => ("critical", style::RED),
-            "warning" => ("warning", style::YELLOW),
-            _ => ("notice", style::YELLOW),
-        };
-        lines.push((label, Text::new(&found.summary).styled(colour)));
-        if !found.detail.is_empty() && status.alarms.iter().all(|alarm| alarm.name != found.name) {
-            lines.push(("  detail", Text::new(&found.detail)));
-        }
-        lines.push(("  next", Text::new(&found.hint)));
-    }
-    table::fields(&lines, display)
 }
 
 fn since(time: Option<&prost_types::Timestamp>, display: DisplayOptions) -> Text {
@@ -248,15 +241,17 @@ fn peers(status: &Status) -> Text {
         (by_status.drained, "drained"),
     ];
     let by_health = status.peers_by_health.unwrap_or_default();
-    let late = by_health.suspect.saturating_add(by_health.dead);
+    let dead = by_health.dead.saturating_sub(by_health.stopped);
+    let late = by_health.suspect.saturating_add(dead);
     // If no peer sends heartbeats, the mesh does not use them and silence is normal.
-    let never_heard = match by_health.alive.saturating_add(late) {
+    let never_heard = match by_health.alive.max(by_health.stopped).max(late) {
         0 => 0,
         _ => by_health.unknown,
     };
     let silent = [
         (by_health.suspect, "suspect"),
-        (by_health.dead, "dead"),
+        (dead, "dead"),
+        (by_health.stopped, "stopped"),
         (never_heard, "never heard"),
     ];
     let mut text = format_with_total(&by_status);
@@ -285,8 +280,12 @@ fn shards(status: &Status) -> Option<Text> {
     };
     let silent = distribution::describe_silent_owners(Some(shards.owned_by_silent.into()));
     let silent = silent.map_or_else(String::new, |parts| format!("; {parts}"));
-    let is_healthy = unowned.is_empty() && silent.is_empty();
-    let text = Text::from(format!("{}{unowned}{silent}", format_with_total(&by_status)));
+    let unserved = match shards.unserved {
+        0 => String::new(),
+        unserved => format!("; {unserved} unserved"),
+    };
+    let is_healthy = unowned.is_empty() && unserved.is_empty() && silent.is_empty();
+    let text = Text::from(format!("{}{unserved}{unowned}{silent}", format_with_total(&by_status)));
     Some(if is_healthy { text } else { text.styled(style::YELLOW) })
 }
 
@@ -299,13 +298,6 @@ fn format_with_total(kinds: &[(u32, &str)]) -> String {
         "" => total.to_string(),
         kinds => format!("{total}: {kinds}"),
     }
-}
-
-/// Formats the non-zero counts: `3 active, 1 cordoned`.
-fn format_counts(kinds: &[(u32, &str)]) -> String {
-    let nonzero = kinds.iter().filter(|(count, _)| *count > 0);
-    let parts: Vec<String> = nonzero.map(|(count, kind)| format!("{count} {kind}")).collect();
-    parts.join(", ")
 }
 
 /// The columns of a table of nodes.

@@ -73,6 +73,7 @@ async fn critical_finding_makes_status_exit_1_in_every_format() {
             summary: "too many peers are silent".into(),
             detail: silence.detail.clone(),
             hint: "see the runbook mass-silence".into(),
+            ..Default::default()
         }],
         ..records::status()
     };

@@ -24,11 +24,13 @@ mod records;
 mod reference;
 mod regions;
 mod services;
+mod serving;
 mod shards;
 mod terminal;
 mod top;
 mod trail;
 mod upgrade;
+mod why;
 
 use std::{
     io::{self, Write},

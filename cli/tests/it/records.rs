@@ -238,6 +238,7 @@ pub fn status() -> Status {
             alive: 3,
             suspect: 1,
             dead: 1,
+            stopped: 0,
         }),
         shards: Some(status::ShardsByStatus {
             active: 95,
@@ -255,6 +256,7 @@ pub fn status() -> Status {
             summary: "node 3 does not respond".into(),
             detail: String::new(),
             hint: "see the runbook leader-loss".into(),
+            ..Default::default()
         }],
     }
 }

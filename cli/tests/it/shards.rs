@@ -215,6 +215,7 @@ fn history() -> ListShardHistoryResponse {
         asked_by: String::new(),
         plan: String::new(),
         why: String::new(),
+        previous_serving: None,
     };
     let of = |number: usize| shards().get(number).cloned();
     ListShardHistoryResponse {
@@ -254,6 +255,7 @@ fn presence(held_back: &str) -> ListPresenceResponse {
                 load,
             })
             .into(),
+        stopped: false,
         shards: 4,
     };
     let silent = Presence {

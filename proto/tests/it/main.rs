@@ -41,6 +41,7 @@ fn every_method_is_annotated() {
         "PresenceService",
         "RebalanceService",
         "ReplicationService",
+        "ServingService",
         "ShardService",
         "WatchService",
     ];

@@ -160,6 +160,9 @@ impl Work {
                 request[name] = json!(value);
             }
         }
+        if method.name == "GetService" {
+            request["name"] = json!(service);
+        }
         if method.http.template.text.contains("{shard}") {
             request["shard"] = json!(0);
         }
@@ -199,8 +202,8 @@ fn no_rpc_shows_or_changes_another_service() {
         if method.mutation || method.action.starts_with("sessions.") || action["allowed"] == false {
             continue;
         }
-        let names_record =
-            method.http.template.text.contains('{') || ["LocateShard", "GetShardHeat"].contains(&method.name.as_str());
+        let names_record = method.http.template.text.contains('{')
+            || ["LocateShard", "GetShardHeat", "ExplainKey"].contains(&method.name.as_str());
         let request = match method.name.as_str() {
             "GetCluster" => json!({ "id": mesh.info().clusters[0].id }),
             _ if names_record => own.request("orders", method),

@@ -15,7 +15,10 @@ use harness::{
 };
 use serde_json::json;
 
-use crate::services::agents::{Service, try_send};
+use crate::services::{
+    agents::{Service, try_send},
+    overview::Reporter,
+};
 
 /// Scrapes the leader, once it has a sample of this metric.
 pub fn scrape_with(mesh: &Mesh, metric: &str) -> String {
@@ -43,7 +46,15 @@ pub fn of_a_cluster(mesh: &Mesh) -> String {
         "meshkit_api_watch_ends",
         "meshkit_disk_full_in_seconds",
     ];
-    late.map(|metric| scrape_with(mesh, metric)).concat()
+    late.map(|metric| scrape_with(mesh, metric)).concat() + &of_a_service(mesh)
+}
+
+/// Returns scrapes of a service before and after its first peer has joined.
+fn of_a_service(mesh: &Mesh) -> String {
+    Service::create(mesh, "mail", "--shards 1");
+    let unserved = scrape_with(mesh, "meshkit_service_shards_unserved");
+    Reporter::join(mesh, "mail").report_until(10, 10);
+    unserved + &scrape_with(mesh, "meshkit_service_latency")
 }
 
 /// Returns a scrape of a proxy, which has the metrics of an agent.

@@ -12,6 +12,7 @@ mod lease_sample;
 mod leases;
 mod lost_join;
 mod nodes;
+pub(crate) mod overview;
 mod peer_joins;
 mod router;
 pub(crate) mod serving;

@@ -409,6 +409,8 @@ fn invalid_tokens_are_refused(mesh: &Mesh) {
             };
             let fields = if method.input.get_field_by_name("shard").is_some() {
                 json!({ "namespace": id, "shard": 0 })
+            } else if method.name == "GetService" {
+                json!({ "name": id })
             } else if method.name == "JoinPeer" {
                 json!({ "service": id })
             } else if method.name.contains("Member") || fields == json!({}) {

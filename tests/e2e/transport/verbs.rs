@@ -398,6 +398,7 @@ fn request_for(rpc: &str, peer: &str) -> Value {
     match rpc {
         "RegisterPeer" => registration(peer),
         "JoinPeer" => json!({ "service": peer, "endpoints": ["127.0.0.1:1"] }),
+        "GetService" => json!({ "name": peer }),
         "CanI" => json!({ "what": "peers.drain" }),
         "RemoveMember" | "PromoteMember" => json!({ "id": 77 }),
         "InviteMember" => json!({}),

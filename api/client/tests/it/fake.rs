@@ -270,6 +270,11 @@ impl Fake {
                     .call(request)
                     .await
             }
+            "meshkit.v1.ServingService" => {
+                v1::serving_service_server::ServingServiceServer::new(self)
+                    .call(request)
+                    .await
+            }
             "meshkit.v1.HeartbeatService" => {
                 v1::heartbeat_service_server::HeartbeatServiceServer::new(self)
                     .call(request)
@@ -560,6 +565,11 @@ services! {
         list_presence = "ListPresence" (ListPresenceRequest) -> ListPresenceResponse;
         list_shard_loads = "ListShardLoads" (ListShardLoadsRequest) -> ListShardLoadsResponse;
         get_shard_heat = "GetShardHeat" (GetShardHeatRequest) -> GetShardHeatResponse;
+    }
+    serving_service_server::ServingService {
+        list_services = "ListServices" (ListServicesRequest) -> ListServicesResponse;
+        get_service = "GetService" (GetServiceRequest) -> Service;
+        explain_key = "ExplainKey" (ExplainKeyRequest) -> KeyTimeline;
     }
     rebalance_service_server::RebalanceService {
         list_rebalance_plans = "ListRebalancePlans" (ListRebalancePlansRequest) -> ListRebalancePlansResponse;

@@ -99,21 +99,30 @@ impl Principal {
 
     /// Returns the refusal of a record that the caller's limited scopes do not reach.
     pub(crate) fn outside_error(&self, method: &Method, record: &Record) -> Error {
-        let (scope, target) = (method.scope, target_of(record.kind(), &record.id()));
         let service = match record {
             Record::Peer(peer) => peer.service().map(|service| service.as_str()),
             Record::Namespace(namespace) => Some(namespace.service_name()),
             _ => None,
         };
+        let error = self.target_error(method, &target_of(record.kind(), &record.id()), service);
+        match (service, record) {
+            (None, Record::Peer(_)) => error.hint(format!(
+                "a registered peer belongs to no service: ask an operator who holds {} without a limit",
+                method.scope
+            )),
+            _ => error,
+        }
+    }
+
+    /// Returns the refusal of a target that the caller's limited scopes do not reach. `service` owns the target.
+    pub(crate) fn target_error(&self, method: &Method, target: &str, service: Option<&str>) -> Error {
+        let scope = method.scope;
         let needed = service.map_or_else(|| scope.to_string(), |service| format!("{scope}:service/{service}"));
-        let hint = match (service, record) {
-            (Some(service), _) => {
+        let hint = match service {
+            Some(service) => {
                 format!("ask an operator of service `{service}`, or ask an admin to grant you {needed}")
             }
-            (None, Record::Peer(_)) => {
-                format!("a registered peer belongs to no service: ask an operator who holds {scope} without a limit")
-            }
-            (None, _) => format!("ask an operator who holds {scope} for every service and namespace that it affects"),
+            None => format!("ask an operator who holds {scope} for every service and namespace that it affects"),
         };
         let held = self.describe_scopes();
         Error::scope_missing(scope, &held).hint(hint).with(|problem| {

@@ -14,7 +14,8 @@ use proto::{
         namespace_service_server::NamespaceServiceServer, node_service_server::NodeServiceServer,
         operation_service_server::OperationServiceServer, peer_service_server::PeerServiceServer,
         presence_service_server::PresenceServiceServer, rebalance_service_server::RebalanceServiceServer,
-        replication_service_server::ReplicationServiceServer, shard_service_server::ShardServiceServer,
+        replication_service_server::ReplicationServiceServer, serving_service_server::ServingServiceServer,
+        shard_service_server::ShardServiceServer,
     },
 };
 use tonic::{Status, body::Body, server::NamedService};
@@ -42,6 +43,7 @@ pub(crate) enum ServiceId {
     Namespaces,
     Shards,
     Presence,
+    Serving,
     Heartbeats,
     Join,
     Rebalance,
@@ -72,6 +74,7 @@ impl ServiceId {
             "meshkit.v1.NamespaceService" => Some(Self::Namespaces),
             "meshkit.v1.ShardService" => Some(Self::Shards),
             "meshkit.v1.PresenceService" => Some(Self::Presence),
+            "meshkit.v1.ServingService" => Some(Self::Serving),
             "meshkit.v1.HeartbeatService" => Some(Self::Heartbeats),
             "meshkit.v1.JoinService" => Some(Self::Join),
             "meshkit.v1.RebalanceService" => Some(Self::Rebalance),
@@ -101,6 +104,7 @@ pub(crate) struct Services {
     namespaces: NamespaceServiceServer<services::Api>,
     shards: ShardServiceServer<services::Api>,
     presence: PresenceServiceServer<services::Api>,
+    serving: ServingServiceServer<services::Api>,
     heartbeats: HeartbeatServiceServer<HeartbeatStreams>,
     join: JoinServiceServer<services::Api>,
     rebalance: RebalanceServiceServer<services::Api>,
@@ -119,6 +123,7 @@ impl Services {
         let limit = core.config.limits.body_bytes_max;
         let api = Arc::new(services::Api::new(core, watches));
         api.register_findings();
+        api.track_services();
         let reflection = || {
             tonic_reflection::server::Builder::configure()
                 .register_encoded_file_descriptor_set(proto::DESCRIPTORS)
@@ -134,6 +139,7 @@ impl Services {
             namespaces: NamespaceServiceServer::from_arc(Arc::clone(&api)).max_decoding_message_size(limit),
             shards: ShardServiceServer::from_arc(Arc::clone(&api)).max_decoding_message_size(limit),
             presence: PresenceServiceServer::from_arc(Arc::clone(&api)).max_decoding_message_size(limit),
+            serving: ServingServiceServer::from_arc(Arc::clone(&api)).max_decoding_message_size(limit),
             heartbeats: HeartbeatServiceServer::new(HeartbeatStreams(Arc::clone(&api)))
                 .max_decoding_message_size(limit),
             join: JoinServiceServer::from_arc(Arc::clone(&api)).max_decoding_message_size(limit),
@@ -162,6 +168,7 @@ impl Services {
             ServiceId::Namespaces => self.namespaces.clone().call(request).await,
             ServiceId::Shards => self.shards.clone().call(request).await,
             ServiceId::Presence => self.presence.clone().call(request).await,
+            ServiceId::Serving => self.serving.clone().call(request).await,
             ServiceId::Heartbeats => self.heartbeats.clone().call(request).await,
             ServiceId::Join => self.join.clone().call(request).await,
             ServiceId::Rebalance => self.rebalance.clone().call(request).await,
@@ -183,7 +190,7 @@ impl Services {
 }
 
 /// Returns the names of all served services.
-pub(crate) fn service_names() -> [&'static str; 18] {
+pub(crate) fn service_names() -> [&'static str; 19] {
     [
         <PeerServiceServer<services::Api> as NamedService>::NAME,
         <OperationServiceServer<services::Api> as NamedService>::NAME,
@@ -195,6 +202,7 @@ pub(crate) fn service_names() -> [&'static str; 18] {
         <ShardServiceServer<services::Api> as NamedService>::NAME,
         <PresenceServiceServer<services::Api> as NamedService>::NAME,
         <HeartbeatServiceServer<HeartbeatStreams> as NamedService>::NAME,
+        <ServingServiceServer<services::Api> as NamedService>::NAME,
         <JoinServiceServer<services::Api> as NamedService>::NAME,
         <RebalanceServiceServer<services::Api> as NamedService>::NAME,
         <ReplicationServiceServer<services::Api> as NamedService>::NAME,

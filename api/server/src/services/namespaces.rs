@@ -249,9 +249,14 @@ impl Api {
         &self,
         rpc: ServiceRequest<v1::ListNamespacesRequest>,
     ) -> Result<Response<v1::ListNamespacesResponse>, Error> {
-        let v1::ListNamespacesRequest { limit, cursor, phase } = &rpc.message;
+        let v1::ListNamespacesRequest {
+            limit,
+            cursor,
+            phase,
+            service,
+        } = &rpc.message;
         let wanted = filter::Namespaces::new(*phase)?;
-        let reach = rpc.call.reach();
+        let reach = self.reach_of_list(&rpc.call, service)?;
         let filter = Filter::new("ListNamespaces", &[&phase.to_string()]).within(&reach);
         let view = self.view(&rpc).await?;
         let page = Page::begin(&self.core.pager, view, *limit, cursor, filter)?;

@@ -6,13 +6,16 @@ use proto::v1::{ListNamespacesRequest, WatchNamespacesRequest, namespace::Phase}
 use crate::{
     app::App,
     failure::Failure,
-    listing,
+    listing, services, values,
     watching::{self, ListWatch},
 };
 
 /// Arguments of `mesh namespaces list`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
+    /// Only namespaces of this service
+    #[arg(long, value_name = "NAME", value_parser = values::id, conflicts_with = "watch")]
+    service: Option<String>,
     /// Only namespaces in this phase: creating, active, reshaping or deleting
     #[arg(long, value_name = "PHASE", value_parser = phase)]
     phase: Option<Phase>,
@@ -41,8 +44,14 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         return watching::follow::<WatchNamespaces>(app, request, &args.watch.args()).await;
     }
     let client = app.client()?;
+    let service = services::filter(&client, args.service).await?;
     listing::list(app, &args.page, |limit, cursor| {
-        client.list_namespaces(ListNamespacesRequest { limit, cursor, phase })
+        client.list_namespaces(ListNamespacesRequest {
+            limit,
+            cursor,
+            phase,
+            service: service.clone(),
+        })
     })
     .await
 }

@@ -8,12 +8,16 @@ use crate::{
     failure::Failure,
     filters,
     listing::{self, Coverage},
+    services, values,
     watching::{self, ListWatch},
 };
 
 /// Arguments of `mesh peers list`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
+    /// Only peers that joined this service
+    #[arg(long, value_name = "NAME", value_parser = values::id, conflicts_with = "watch")]
+    service: Option<String>,
     /// Only peers with this status: active, cordoned, draining or drained
     #[arg(long, value_name = "STATUS", value_parser = status)]
     status: Option<Status>,
@@ -56,12 +60,14 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         return watching::follow::<WatchPeers>(app, request, &args.watch.args()).await;
     }
     let client = app.client()?;
+    let service = services::filter(&client, args.service).await?;
     let request = |limit, cursor| ListPeersRequest {
         limit,
         cursor,
         status: args.status.unwrap_or_default().into(),
         cluster: args.cluster.clone(),
         selector: args.selector.clone(),
+        service: service.clone(),
     };
     let coverage = listing::list_with(app, &args.page, &[], |limit, cursor| {
         client.list_peers(request(limit, cursor))

@@ -9,11 +9,15 @@ use crate::{
     failure::Failure,
     listing,
     output::{Format, sanitize},
+    services, values,
 };
 
 /// Arguments of `mesh presence list`.
 #[derive(Debug, clap::Args)]
 pub struct Args {
+    /// Only peers that joined this service
+    #[arg(long, value_name = "NAME", value_parser = values::id)]
+    service: Option<String>,
     /// Only peers with this health: unknown, alive, suspect or dead
     #[arg(long, value_name = "HEALTH", value_parser = health)]
     health: Option<Health>,
@@ -30,13 +34,19 @@ fn health(text: &str) -> Result<Health, String> {
 
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let client = app.client()?;
+    let service = services::filter(&client, args.service).await?;
     let health = args.health.unwrap_or_default().into();
     let held_back = RefCell::new(String::new());
     listing::list(app, &args.page, |limit, cursor| {
-        let (client, held_back) = (&client, &held_back);
+        let (client, held_back, service) = (&client, &held_back, service.clone());
         async move {
             let response = client
-                .list_presence(ListPresenceRequest { limit, cursor, health })
+                .list_presence(ListPresenceRequest {
+                    limit,
+                    cursor,
+                    health,
+                    service,
+                })
                 .await?;
             held_back.borrow_mut().clone_from(&response.message.held_back);
             Ok(response)

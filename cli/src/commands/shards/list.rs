@@ -10,7 +10,7 @@ use crate::{
     filters,
     listing::{self, Coverage},
     output::{Format, distribution},
-    peers, values,
+    peers, services, values,
     watching::{self, ListWatch},
 };
 
@@ -21,6 +21,9 @@ use crate::{
     only its total and its hottest shards."
 )]
 pub struct Args {
+    /// Only shards of this service
+    #[arg(long, value_name = "NAME", value_parser = values::id, conflicts_with = "watch")]
+    service: Option<String>,
     /// Only shards of this namespace
     #[arg(long, value_name = "ID", value_parser = values::id)]
     namespace: Option<String>,
@@ -30,6 +33,9 @@ pub struct Args {
     /// Only shards with this status: active, moving, paused or disabled
     #[arg(long, value_name = "STATUS", value_parser = status)]
     status: Option<Status>,
+    /// Only shards that are unserved, uncertain or stopped
+    #[arg(long, conflicts_with = "watch")]
+    not_served: bool,
     /// Only shards whose owner is in this zone: the peer's own field, not a label
     #[arg(long, value_name = "ZONE", default_value = "", hide_default_value = true)]
     zone: String,
@@ -75,20 +81,29 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     }
     let client = app.client()?;
     let request = ListShardsRequest {
+        service: services::filter(&client, args.service).await?,
         namespace: args.namespace.unwrap_or_default(),
         owner: args.owner.unwrap_or_default(),
         status: args.status.unwrap_or_default().into(),
         zone: args.zone,
+        not_served: args.not_served,
         selector: args.selector,
         sort: args.sort.unwrap_or_default().into(),
         ..ListShardsRequest::default()
     };
     let list = |limit, cursor| {
-        client.list_shards(ListShardsRequest {
+        let listed = client.list_shards(ListShardsRequest {
             limit,
             cursor,
             ..request.clone()
-        })
+        });
+        async move {
+            let response = listed.await?;
+            match args.not_served && response.message.items.iter().any(|shard| shard.serving.is_none()) {
+                true => Err(services::older_node_error()),
+                false => Ok(response),
+            }
+        }
     };
     let coverage = match args.summary {
         true => return print_summary(app, &client, list).await,

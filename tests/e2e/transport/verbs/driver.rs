@@ -401,6 +401,7 @@ fn lacking(row: &Row, who: &'static str) -> Ask {
         .collect();
     let request = match row.rpc {
         "RemoveMember" | "PromoteMember" => serde_json::json!({ "id": 77 }),
+        "GetService" => serde_json::json!({ "name": "absent" }),
         "JoinPeer" => serde_json::json!({ "service": "unknown" }),
         "AddMember" | "InviteMember" => serde_json::json!({ "id": 77 }),
         _ if fields.iter().any(|field| field == "shard") && !method(row.rpc).form.is_stream() => {

@@ -173,6 +173,11 @@ pub fn reads() -> Vec<Row> {
             Ask::new(json!({ "namespace": "acts", "limit": 3 }), "")
         }),
         read("GetShardHeat", |_| Ask::new(json!({ "namespace": ELASTIC }), "")),
+        read("ListServices", |_| Ask::new(json!({ "limit": 3 }), "")),
+        read("GetService", |_| Ask::new(json!({ "name": ELASTIC }), "")),
+        read("ExplainKey", |_| {
+            Ask::new(json!({ "namespace": "rests", "key": "k" }), "")
+        }),
         read("ListNamespaces", |_| Ask::new(json!({ "limit": 3 }), "")),
         read("GetNamespace", |_| of_namespace("rests")),
         read("ListShards", |_| Ask::new(json!({ "limit": 3, "owner": "acts-1" }), "")),

@@ -44,7 +44,7 @@ const DECISIONS: &[(Decision, &[&str])] = &[
     (Decision::Confined(NAMESPACE), &[
         "shards.get", "shards.locate", "shards.history", "shards.move", "shards.cancel_move", "shards.pause",
         "shards.resume", "shards.disable", "shards.enable", "shards.split", "shards.merge", "shards.heat",
-        "rebalance.plan",
+        "shards.why", "rebalance.plan",
     ]),
     (Decision::Confined(named(Kind::Operation, "id")), &["operations.get", "operations.cancel"]),
     (Decision::Confined(named(Kind::Approval, "id")), &["approvals.get", "approvals.approve", "approvals.reject"]),
@@ -56,7 +56,7 @@ const DECISIONS: &[(Decision, &[&str])] = &[
     (Decision::Filtered(Some(named(Kind::Peer, "peer"))), &["rebalance.explain"]),
     (Decision::Filtered(None), &[
         "status.get", "peers.list", "peers.drain_many", "presence.list", "namespaces.list", "operations.list",
-        "approvals.list", "rebalance.list", "rebalance.status", "audit.list",
+        "approvals.list", "rebalance.list", "rebalance.status", "audit.list", "services.list", "services.get",
         "mesh.watch", "peers.watch", "operations.watch", "clusters.watch", "config.watch", "approvals.watch",
         "namespaces.watch", "shards.watch", "rebalance.watch", "rebalance.watch_status", "audit.watch",
     ]),

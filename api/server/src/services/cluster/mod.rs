@@ -215,6 +215,7 @@ impl Api {
                 alive: saturating_u32(census.alive),
                 suspect: saturating_u32(census.suspect),
                 dead: saturating_u32(census.dead),
+                stopped: count(self.peer_counts.get(mesh).stopped),
             }),
             shards: Some(count_shards(mesh, &census)),
             unhealthy_reason,
@@ -271,6 +272,7 @@ fn count_within(status: &mut v1::Status, mesh: &MeshState, reach: &Reach) {
             Health::Suspect => &mut by_health.suspect,
             Health::Dead => &mut by_health.dead,
         } += 1;
+        by_health.stopped += u32::from(peer.is_stopped());
     }
     let uses_heartbeats = mesh.peers_after(None).any(|peer| peer.health != Health::Unknown);
     let shards = status.shards.insert(v1::status::ShardsByStatus::default());

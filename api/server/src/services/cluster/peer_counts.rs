@@ -7,6 +7,7 @@ use statemachine::{Hash, MeshState, PeersByStatus, presence::Census};
 pub(super) struct PeerCounts {
     pub(super) by_status: PeersByStatus,
     pub(super) census: Census,
+    pub(super) stopped: usize,
 }
 
 /// The counts of the last state that was asked for, with that state's digest.
@@ -23,6 +24,7 @@ impl PeerCountCache {
         let counts = PeerCounts {
             by_status: mesh.peers_by_status(),
             census: Census::of(mesh),
+            stopped: mesh.peers_after(None).filter(|peer| peer.is_stopped()).count(),
         };
         *self.0.lock() = Some((digest, counts));
         counts

@@ -206,10 +206,11 @@ impl Api {
             status,
             cluster,
             selector,
+            service,
         } = &rpc.message;
         let view = self.view(&rpc).await?;
         let wanted = filter::Peers::new(*status, cluster, selector, view.state().mesh.feature_level())?;
-        let reach = rpc.call.reach();
+        let reach = self.reach_of_list(&rpc.call, service)?;
         let filter = Filter::new("ListPeers", &[&status.to_string(), cluster, selector]).within(&reach);
         let page = Page::begin(&self.core.pager, view, *limit, cursor, filter)?;
         let after = page.after.as_deref().map(peer_id).transpose()?;

@@ -1,0 +1,83 @@
+//! Groups the survey of shards, the peers and their reports by service.
+
+use std::{collections::BTreeMap, sync::Arc};
+
+use proto::v1::service::Peers;
+use statemachine::{
+    MeshState,
+    record::{Health, Namespace, NamespacePhase},
+    serving::{Cause, Group, Live, Survey, Traffic},
+};
+
+/// The services at one moment. A service exists while it has a namespace.
+pub(super) struct Catalog<'a> {
+    pub(super) mesh: &'a MeshState,
+    pub(super) namespaces: BTreeMap<&'a str, Vec<&'a Namespace>>,
+    pub(super) survey: Arc<Survey>,
+    /// Absent unless this node leads.
+    pub(super) live: Option<Arc<Live>>,
+}
+
+impl<'a> Catalog<'a> {
+    pub(super) fn new(mesh: &'a MeshState, survey: Arc<Survey>, live: Option<Arc<Live>>) -> Self {
+        let mut namespaces = BTreeMap::<_, Vec<&Namespace>>::new();
+        for namespace in mesh
+            .namespaces_after(None)
+            .filter(|one| one.phase != NamespacePhase::Deleting)
+        {
+            namespaces.entry(namespace.service_name()).or_default().push(namespace);
+        }
+        Self {
+            mesh,
+            namespaces,
+            survey,
+            live,
+        }
+    }
+
+    pub(super) fn names(&self) -> impl Iterator<Item = &'a str> {
+        self.namespaces.keys().copied()
+    }
+
+    /// Returns the shards of a namespace that are not known to be served, by cause.
+    pub(super) fn groups(&self, namespace: &Namespace) -> &[Group] {
+        self.survey
+            .namespaces
+            .get(&namespace.id)
+            .map_or(&[], |coverage| &coverage.groups)
+    }
+
+    /// Returns the share of a namespace's key hashes that is served.
+    pub(super) fn served_in(&self, namespace: &Namespace) -> f64 {
+        let coverage = self.survey.namespaces.get(&namespace.id);
+        coverage.map_or(1.0, |coverage| f64::from(coverage.served_ppm()) / 1e6)
+    }
+
+    /// Returns the mean share of the service's namespaces, except for those that are wholly disabled.
+    pub(super) fn served(&self, service: &str) -> f64 {
+        let is_all_disabled = |group: &Group| group.outage.cause == Cause::Disabled && group.width == 1 << 64;
+        let namespaces = self.namespaces.get(service).into_iter().flatten();
+        let (sum, count) = namespaces
+            .filter(|one| !self.groups(one).iter().any(is_all_disabled))
+            .fold((0.0, 0_u32), |(sum, count), one| (sum + self.served_in(one), count + 1));
+        sum / f64::from(count.max(1))
+    }
+
+    pub(super) fn traffic(&self, service: &str) -> Option<&Traffic> {
+        self.live.as_ref()?.traffic.get(service)
+    }
+
+    pub(super) fn peers(&self, service: &str) -> Peers {
+        let mut peers = Peers::default();
+        for peer in self.mesh.peers_of(service) {
+            *match peer.health {
+                Health::Unknown => &mut peers.starting,
+                Health::Alive => &mut peers.alive,
+                Health::Suspect => &mut peers.suspect,
+                Health::Dead if peer.is_stopped() => &mut peers.stopped,
+                Health::Dead => &mut peers.dead,
+            } += 1;
+        }
+        peers
+    }
+}

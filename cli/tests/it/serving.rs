@@ -1,0 +1,164 @@
+//! `mesh services`, and the served state in other commands.
+
+use proto::v1::{
+    ListServicesResponse, ListShardsResponse, Service, Serving, Shard, Status,
+    service::{Move, Outage, Peers, Sample, Traffic},
+    serving::State,
+    shard,
+    status::Finding,
+};
+
+use crate::{
+    fake::{Fake, Reply},
+    golden::{check, shown},
+    mesh,
+    records::{self, ago},
+};
+
+fn crash() -> Option<Serving> {
+    Some(Serving {
+        state: State::Unserved.into(),
+        since: ago(42),
+        cause: "owner_crashed".into(),
+        detail: "its owner p1 has crashed".into(),
+        peer: "p1".into(),
+    })
+}
+
+fn orders() -> Service {
+    let sample = |age: i32| Sample {
+        at: ago(i64::from(age) * 60),
+        served: match age {
+            0 => 0.75,
+            20 => 0.9999,
+            _ => 1.0,
+        },
+        traffic: (age < 30).then(|| Traffic {
+            requests_per_second: f64::from(400 - 10 * age),
+            errors_per_second: if age == 0 { 92.0 } else { 0.0 },
+            latency_p99: Some(prost_types::Duration {
+                seconds: 0,
+                nanos: 4_200_000,
+            }),
+        }),
+    };
+    Service {
+        name: "orders".into(),
+        health: "unhealthy".into(),
+        served: 0.75,
+        namespaces: vec!["orders".into()],
+        shards: 16,
+        peers: Some(Peers {
+            alive: 3,
+            dead: 1,
+            stopped: 2,
+            ..Peers::default()
+        }),
+        traffic: sample(0).traffic,
+        outages: vec![Outage {
+            namespace: "orders".into(),
+            shards: 4,
+            shard: 0,
+            serving: crash(),
+        }],
+        moving: 1,
+        moves: vec![Move {
+            namespace: "orders".into(),
+            shard: 7,
+            from: "p2".into(),
+            moving: Some(shard::Move {
+                to: "p3".into(),
+                step: shard::r#move::Step::Stopping.into(),
+                ..shard::Move::default()
+            }),
+            since: ago(9),
+            blocked_by: "a request has run for 9s\u{1b}[2J".into(),
+        }],
+        findings: vec![Finding {
+            severity: "critical".into(),
+            summary: "4 shards of orders unserved".into(),
+            hint: "run `mesh why`".into(),
+            service: "orders".into(),
+            ..Finding::default()
+        }],
+        last_hour: (0..50).rev().map(sample).collect(),
+    }
+}
+
+#[tokio::test]
+async fn outage_shows_in_services_status_and_locate() {
+    let carts = Service {
+        name: "carts".into(),
+        health: "healthy".into(),
+        served: 1.0,
+        shards: 4,
+        ..Service::default()
+    };
+    let list = ListServicesResponse {
+        items: vec![carts.clone(), orders()],
+        ..ListServicesResponse::default()
+    };
+    let status = Status {
+        health: "unhealthy".into(),
+        findings: orders().findings,
+        ..records::status()
+    };
+    let shard = Shard {
+        namespace: "orders".into(),
+        owner: "p1".into(),
+        status: shard::Status::Active.into(),
+        serving: crash(),
+        ..Shard::default()
+    };
+    let node = Fake::default();
+    node.says("ListServices", [Reply::ok(&list)])
+        .says("GetService", [Reply::ok(&orders()), Reply::ok(&carts)])
+        .says(
+            "GetStatus",
+            [Reply::ok(&Status {
+                nodes: status.nodes[1..2].to_vec(),
+                ..status
+            })],
+        )
+        .says("LocateShard", [Reply::ok(&shard)]);
+    let mut transcript = String::new();
+    for (line, exit) in [
+        ("services list -o wide", 0),
+        ("services get orders", 0),
+        ("status", 1),
+        ("status --service carts", 0),
+        ("shards locate orders k", 0),
+    ] {
+        let ran = mesh(&node, line).await;
+        assert_eq!(ran.exit, exit, "{line}: {}", ran.err);
+        transcript += &format!("$ mesh {line}\n{}", shown(&ran));
+    }
+    check("serving.txt", &transcript);
+}
+
+#[tokio::test]
+async fn node_without_services_is_named_and_gets_no_filter_to_ignore() {
+    let node = Fake::default();
+    let items = vec![Shard::default()];
+    node.says(
+        "ListShards",
+        [Reply::ok(&ListShardsResponse {
+            items,
+            ..ListShardsResponse::default()
+        })],
+    );
+    let lists = ["peers", "presence", "namespaces", "shards"].map(|noun| format!("{noun} list --service orders"));
+    for line in
+        lists
+            .iter()
+            .map(String::as_str)
+            .chain(["services list", "services get orders", "shards list --not-served"])
+    {
+        let ran = mesh(&node, line).await;
+        assert!(
+            ran.exit == 2 && ran.err.contains("upgrade the nodes"),
+            "{line}: {}",
+            ran.err
+        );
+    }
+}
