@@ -79,6 +79,8 @@ fn flatten<M: Message + Name>(message: Option<&M>) -> Result<BTreeMap<String, St
 fn collect(value: &Value, path: String, leaves: &mut BTreeMap<String, String>) {
     let text = match value {
         Value::Null => return,
+        // This flag only qualifies the health of a dead peer.
+        Value::Bool(false) if path == "stopped" => return,
         Value::Object(members) => {
             for (name, value) in members {
                 let path = if path.is_empty() {

@@ -24,7 +24,6 @@ impl<'a> Reporter<'a> {
     pub(crate) fn join(mesh: &'a Mesh, service: &'a str) -> Self {
         let request = json!({
             "service": service, "id": service, "endpoints": [format!("{service}:80")],
-            "nonce": format!("{}=", "A".repeat(43)),
         });
         let secret = admin(mesh).call("JoinPeer", request).ok().str("secret").to_owned();
         let peer = Self { mesh, service, secret };
