@@ -9,10 +9,16 @@ use super::{
     time::{relative, rfc3339},
 };
 
+/// The requests of such a record are only in its detail.
+fn is_batch_of_refusals(record: &AuditRecord) -> bool {
+    record.action == "audit.refusals"
+}
+
 /// Returns the record's outcome, coloured.
 pub fn outcome(record: &AuditRecord) -> Text {
     let word = enum_label(record.outcome().as_str_name());
     match record.outcome() {
+        audit_record::Outcome::Applied if is_batch_of_refusals(record) => Text::new("refused").styled(style::RED),
         audit_record::Outcome::Applied => Text::from(word).styled(style::GREEN),
         audit_record::Outcome::Rejected => Text::from(word).styled(style::RED),
         audit_record::Outcome::Replayed => Text::from(word).styled(style::YELLOW),
@@ -59,7 +65,10 @@ impl Show for AuditRecord {
             outcome(self),
             Text::new(&self.requester),
             Text::new(&self.ticket),
-            Text::new(&self.reason),
+            match is_batch_of_refusals(self) && !display.wide {
+                true => Text::new(&self.detail),
+                false => Text::new(&self.reason),
+            },
         ];
         if display.wide {
             row.extend([

@@ -16,6 +16,7 @@ on_one_mesh! {
     saved_yaml_is_applied_again_with_its_accents,
     audit_export_verifies_after_an_editor_saved_it,
     durations_in_refusals_are_readable,
+    denied_mutation_is_found_by_its_actor_and_its_target,
     bare_ipv6_endpoint_gets_a_hint_over_rest,
     peer_endpoint_may_have_a_zone,
     resume_token_may_have_blanks_around_it,
@@ -53,6 +54,20 @@ fn filters_match_bare_ids_and_any_case() {
     let reversed = mesh.mesh("audit list --from 1h --to 2h".split(' ')).ok().unwrap();
     assert!(reversed.stderr.contains("--from is not earlier"), "{reversed:?}");
     run(mesh, "auth can-i PEERS.LIST");
+}
+
+fn denied_mutation_is_found_by_its_actor_and_its_target(mesh: &Mesh) {
+    let reply = caller(mesh, 1, Wire::Grpc, "read").call("CordonPeer", json!({ "id": "guarded" }));
+    reply.refused("scope_missing");
+    let list = |filter: &str| run(mesh, &format!("audit list {filter}"));
+    let line = " peers.cordon peer/guarded: scope_missing";
+    harness::wait_until(harness::SOON, "the refusal", || list("--target guarded").contains(line)).unwrap();
+    let table = list("--target guarded");
+    let actor = table.split(line).next().unwrap().rsplit(' ').next().unwrap();
+    assert!(list(&format!("--actor {actor} --outcome rejected")).contains(line));
+    for other in ["--target other", "--action peers.drain", "--outcome applied"] {
+        assert!(!list(&format!("--actor {actor} {other}")).contains(line), "{other}");
+    }
 }
 
 fn bare_ipv6_endpoint_gets_a_hint_over_rest(mesh: &Mesh) {

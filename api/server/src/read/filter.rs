@@ -248,6 +248,33 @@ pub(crate) struct Trail {
 
 impl Trail {
     pub(crate) fn selects(&self, recorded: &RecordedUnit) -> bool {
+        self.selects_command(recorded) || self.selects_refusal(&recorded.unit.outcome)
+    }
+
+    /// A search for an actor or a target also finds the batch that holds one of its refused requests.
+    fn selects_refusal(&self, outcome: &Outcome) -> bool {
+        use v1::audit_record::Outcome::{Rejected, Unspecified};
+        let Outcome::Applied { events, .. } = outcome else {
+            return false;
+        };
+        let [Event::RequestsRefused { refusals, .. }] = events.as_slice() else {
+            return false;
+        };
+        let matches = |one: &statemachine::Refusal| {
+            (self.actor.is_empty() || self.actor == one.actor)
+                && (self.target.is_empty() || matches_target(&self.target, &one.target))
+                && (self.action.is_empty()
+                    || [one.action.as_str(), "audit.refusals"]
+                        .iter()
+                        .any(|action| matches_action(&self.action, action)))
+        };
+        !(self.actor.is_empty() && self.target.is_empty())
+            && self.ticket.is_empty()
+            && matches!(self.outcome, Unspecified | Rejected)
+            && refusals.iter().any(matches)
+    }
+
+    fn selects_command(&self, recorded: &RecordedUnit) -> bool {
         let unit = &recorded.unit;
         let outcome = match unit.outcome {
             Outcome::Applied { .. } => v1::audit_record::Outcome::Applied,
