@@ -191,11 +191,20 @@ impl Builder<'_> {
             endpoints: endpoints.iter().map(|address| format!("https://{address}")).collect(),
             ..Row::default()
         };
+        let is_retired = self
+            .mesh()
+            .cluster(id)
+            .is_some_and(|cluster| cluster.state == ClusterPhase::Maintenance);
         let interruption = if is_own {
             self.measure_own(&mut row)
         } else if enrolled.is_none() {
             row.lag_is_bound = true;
-            "has never connected; start its nodes with `[replication] follow`".clone_into(&mut row.why);
+            // A restore retires the cluster that it replaces. Its nodes would serve the lost history.
+            let why = match is_retired {
+                true => "in maintenance",
+                false => "has never connected; start its nodes with `[replication] follow`",
+            };
+            why.clone_into(&mut row.why);
             self.stream.refusals().remove(id).map(Interruption::Refused)
         } else if self.is_active() {
             self.measure_follower(id, &mut row)
@@ -219,10 +228,6 @@ impl Builder<'_> {
             }
         }
         // A retired region is expected to be down, so no command is suggested.
-        let is_retired = self
-            .mesh()
-            .cluster(id)
-            .is_some_and(|cluster| cluster.state == ClusterPhase::Maintenance);
         let is_expected = is_retired && !is_own && row.link == LinkState::Down.as_str();
         (row, interruption.filter(|_| !is_expected))
     }
