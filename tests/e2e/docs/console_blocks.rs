@@ -41,7 +41,13 @@ const PLAYED_ELSEWHERE: &[&str] = &[
     "/upgrade.md",
 ];
 /// Runbooks that need an existing namespace.
-const OF_SHARDS: [&str; 4] = ["dead-peer.md", "mass-silence.md", "#move-shards", "stuck-move.md"];
+const OF_SHARDS: [&str; 5] = [
+    "dead-peer.md",
+    "key-was-down.md",
+    "mass-silence.md",
+    "#move-shards",
+    "stuck-move.md",
+];
 
 /// Returns the runbooks and the operating guide's sections that have commands, ordered by their names.
 fn documents() -> Vec<String> {

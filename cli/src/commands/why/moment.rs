@@ -12,6 +12,10 @@ use jiff::{
 /// A time of day is the latest one in the zone of `now`. It stands for the end of its minute or second, so that a period includes it.
 pub fn parse(text: &str, now: &Zoned) -> Option<Timestamp> {
     let text = text.trim();
+    // `03:12:45` would also be a valid duration.
+    if let Some(time) = parse_civil(&text.to_ascii_lowercase(), now) {
+        return Some(time);
+    }
     let age = text.strip_suffix("ago").unwrap_or(text);
     let age = age
         .strip_prefix("now-")
@@ -26,8 +30,7 @@ pub fn parse(text: &str, now: &Zoned) -> Option<Timestamp> {
     ) {
         (Some(seconds), 10) => Timestamp::from_second(seconds).ok(),
         (Some(ms), 13) => Timestamp::from_millisecond(ms).ok(),
-        _ if text.eq_ignore_ascii_case("now") => Some(now.timestamp()),
-        _ => parse_civil(&text.to_ascii_lowercase(), now),
+        _ => text.eq_ignore_ascii_case("now").then(|| now.timestamp()),
     }
 }
 
@@ -117,7 +120,12 @@ mod tests {
             (&["12am"], "30T23:00:59.999"),
             (&["3:30"], "31T02:30:59.999"),
             (
-                &["02:12:45Z", "2026-01-31T02:12:45Z", "2026-01-31T04:12:45+02:00"],
+                &[
+                    "03:12:45",
+                    "02:12:45Z",
+                    "2026-01-31T02:12:45Z",
+                    "2026-01-31T04:12:45+02:00",
+                ],
                 "31T02:12:45.999",
             ),
             (
