@@ -14,6 +14,8 @@ const FILES: &[&str] = &[
     "meshkit/v1/namespaces.proto",
     "meshkit/v1/shards.proto",
     "meshkit/v1/presence.proto",
+    "meshkit/v1/serving.proto",
+    "meshkit/v1/services.proto",
     "meshkit/v1/join.proto",
     "meshkit/v1/rebalance.proto",
     "meshkit/v1/replication.proto",
