@@ -13,7 +13,7 @@ use crate::{
 /// The bytes of history that one search may decode. A request makes at most six searches.
 const BUDGET_BYTES: usize = 8 << 20;
 /// The cost of a seek, in decoded bytes.
-const SEEK_BYTES: usize = 512;
+const SEEK_BYTES: usize = 2_048;
 
 /// One search in the history. Its loops end once it [is spent](Self::is_spent).
 pub(in crate::services) struct Reader<'a> {
