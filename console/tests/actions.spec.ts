@@ -184,7 +184,7 @@ test("a peer that falls silent appears in the overview, the search and the map",
   await mesh().createNamespace("mute", { shards: 2, selector: "pool=mute" });
   await signIn(page, mesh(), "observe", "/namespaces/mute");
   mesh().silence("mute-1");
-  await expect(section(page, "Shard map")).toContainText("suspect, 2 shards");
+  await expect(section(page, "Shard map")).toContainText("owner silent, 2 shards, 2 uncertain");
   await page.getByRole("link", { name: "Overview" }).click();
   await section(page, "Needs attention").getByRole("link", { name: "1 suspect peer" }).click();
   await expect(page.locator("tbody tr")).toHaveText([/mute-1/]);

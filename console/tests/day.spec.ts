@@ -105,6 +105,7 @@ test("a page catches up after a break, and an operator can sign in without a quo
 
   await page.getByRole("link", { name: "Overview" }).click();
   await expect(section(page, "Quorum")).toContainText("Lost");
+  await expect(section(page, "Services")).toContainText("cannot tell which keys are served");
   await inspect(page, "no-quorum", "desktop-light");
 
   mesh.restart(0);
@@ -118,7 +119,7 @@ test("the overview names unserved shards and a lost region, as the status does",
   await mesh.send("POST", "/meshkit/namespaces", { id: "orders", service: "orders", shards: 8 });
   await signIn(page, mesh, "observe");
   mesh.kill(1);
-  for (const text of ["8 shards unserved for over 8 s", "such as orders/0", "Cluster dev-2 does not respond"]) {
+  for (const text of ["8 shards of orders unserved for", "such as orders/0", "Cluster dev-2 does not respond"]) {
     await expect(section(page, "Needs attention")).toContainText(text, { timeout: 30_000 });
   }
   await inspect(page, "findings", "desktop-light");

@@ -120,6 +120,9 @@ test("every page works with limited rights, and shows nothing of another service
   // Each page with a text that it must show.
   const pages = {
     "": "Quorum",
+    "/services": "Keys served",
+    "/services/orders": "Keys served",
+    "/why/orders?key=k": "token",
     "/peers": "orders-2",
     "/peers/orders-2": "peers.join",
     "/namespaces": "orders",

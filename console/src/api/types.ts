@@ -4,7 +4,16 @@ import type { components, paths } from "./generated/openapi";
 
 /** Timestamps, durations and optional scalars, which the server may leave out. */
 type OptionalKey =
-  `${string}At` | "since" | "waitingSince" | "deadline" | "timeLeft" | "lagEntries" | "lastContactMs" | "outage";
+  | `${string}At`
+  | "since"
+  | "until"
+  | "latencyP99"
+  | "waitingSince"
+  | "deadline"
+  | "timeLeft"
+  | "lagEntries"
+  | "lastContactMs"
+  | "outage";
 
 type IsAlwaysSent<Key, Value> = Key extends OptionalKey
   ? false
@@ -31,6 +40,8 @@ export type Operation = Schema<"Operation">;
 export type Peer = Schema<"Peer">;
 export type Plan = Schema<"RebalancePlan">;
 export type Preview = Schema<"Preview">;
+export type Service = Schema<"Service">;
+export type Serving = Schema<"Serving">;
 export type Shard = Schema<"Shard">;
 export type Status = Schema<"Status">;
 

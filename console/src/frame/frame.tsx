@@ -5,7 +5,7 @@ import { ActionDialog } from "../actions/dialog";
 import { follow } from "../state/live";
 import { href, navigate } from "../state/router";
 import { type Identity, missingScope } from "../state/session";
-import { SummaryContext, useSummary } from "../state/summary";
+import { isAway, SummaryContext, useSummary } from "../state/summary";
 import { Toast } from "../ui/toast";
 import { Banners, LiveIndicator } from "./liveness";
 import { Navigation } from "./navigation";
@@ -35,7 +35,7 @@ export function Frame({ identity }: { identity: Identity }) {
           <LiveIndicator />
         </header>
         <Navigation identity={identity} />
-        <main id="main" tabIndex={-1}>
+        <main id="main" class={isAway(summary.status) ? "stale" : undefined} tabIndex={-1}>
           <Banners />
           <CurrentPage />
         </main>

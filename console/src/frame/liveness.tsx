@@ -6,19 +6,23 @@ import { type Connection, connection, POLL_MS } from "../state/live";
 import { useQuery } from "../state/query";
 import { address } from "../state/router";
 import { useStore } from "../state/store";
-import { SummaryContext } from "../state/summary";
+import { isOutdated, SummaryContext } from "../state/summary";
 import { sentence } from "../ui/format";
 import { Notice } from "../ui/layout";
 import { Message, Time, type Tone } from "../ui/text";
 
-/** Returns the state of the watch. A page that polls is broken while its poll fails. */
+/** Returns the state of the watch. A page that polls is broken while its poll fails or is late. */
 function useConnection(): Connection {
   const current = useStore(connection);
   const { status } = useContext(SummaryContext);
   const polled = useRef({ data: status.data, at: new Date().toISOString() });
   if (polled.current.data !== status.data) polled.current = { data: status.data, at: new Date().toISOString() };
-  if (current.state !== "polling" || !status.error) return current;
-  return { state: "broken", since: polled.current.at, why: status.error.message };
+  if (current.state !== "polling" || !isOutdated(status)) return current;
+  return {
+    state: "broken",
+    since: polled.current.at,
+    why: status.error?.message ?? `${location.host} has not responded yet`,
+  };
 }
 
 const LABELS: Record<Connection["state"], [Tone, string]> = {

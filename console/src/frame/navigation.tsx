@@ -34,7 +34,7 @@ function Icon({ path }: { path: string }) {
 export function Navigation({ identity }: { identity: Identity }) {
   const [isOpen, setOpen] = useState(false);
   const [section = ""] = segmentsOf(useStore(address));
-  const current = section === "shards" ? "namespaces" : section;
+  const current = { shards: "namespaces", why: "namespaces", services: "" }[section] ?? section;
   const { approvals, plans } = useContext(SummaryContext);
   const pending: Record<string, number | undefined> = {
     approvals: approvals.data?.items.length,

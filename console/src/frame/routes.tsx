@@ -10,8 +10,10 @@ import { PeerPage } from "../pages/peer";
 import { PeersPage } from "../pages/peers";
 import { PlanPage, PlansPage } from "../pages/plans";
 import { ReplicationPage } from "../pages/replication";
+import { ServicePage } from "../pages/services";
 import { SettingsPage } from "../pages/settings";
 import { ShardPage, ShardsPage } from "../pages/shards";
+import { WhyPage } from "../pages/why";
 import { address, segmentsOf } from "../state/router";
 import { useStore } from "../state/store";
 import { Page } from "../ui/layout";
@@ -20,6 +22,10 @@ function pageAt([section, id, number]: string[]) {
   switch (section) {
     case undefined:
       return <OverviewPage />;
+    case "services":
+      return id ? <ServicePage name={id} /> : <OverviewPage />;
+    case "why":
+      return id ? <WhyPage namespace={id} /> : <NamespacesPage />;
     case "peers":
       return id ? <PeerPage id={id} /> : <PeersPage />;
     case "namespaces":

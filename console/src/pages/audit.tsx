@@ -6,7 +6,7 @@ import { type Options, useList } from "../state/query";
 import { href, useParam } from "../state/router";
 import { useMissingScope } from "../state/session";
 import { Changes } from "../ui/changes";
-import { EnumFilter, FilterField } from "../ui/fields";
+import { EnumFilter, FilterField, TimeFilter } from "../ui/fields";
 import { Disclosure, Facts, Page, Section } from "../ui/layout";
 import { ListTable } from "../ui/table";
 import { Badge, Message, RecordLink, reasonOf, Target, Time } from "../ui/text";
@@ -77,23 +77,6 @@ export function History({ target }: { target: string }) {
     <Section title="History" aside={<a href={href(["audit"], { target })}>Open in audit</a>}>
       <Trail filter={{ target }} first={10} on={on} />
     </Section>
-  );
-}
-
-/** The address holds the time in UTC, so that a link means the same to every reader. */
-function TimeFilter({ label, name }: { label: string; name: string }) {
-  const [value, setValue] = useParam(name);
-  const date = new Date(value);
-  const shifted = new Date(date.getTime() - date.getTimezoneOffset() * 60_000);
-  return (
-    <label class="field">
-      <span>{label} (local time)</span>
-      <input
-        type="datetime-local"
-        defaultValue={shifted.toJSON()?.slice(0, 16) ?? ""}
-        onChange={(event) => setValue(new Date(event.currentTarget.value).toJSON() ?? "")}
-      />
-    </label>
   );
 }
 

@@ -3,11 +3,14 @@
 import { ActionButtons } from "../actions/buttons";
 import { createPlan } from "../actions/catalog";
 import type { Schema } from "../api/types";
+import { POLL_MS } from "../state/live";
 import { record, useList, useQuery } from "../state/query";
 import { href, useParam } from "../state/router";
+import { useIsKnown } from "../state/summary";
 import { FilterField } from "../ui/fields";
 import { count, number, words } from "../ui/format";
 import { Facts, Loaded, Page, Section } from "../ui/layout";
+import { ServingBadge, ServingNotice } from "../ui/serving";
 import { ListTable } from "../ui/table";
 import { Badge, RecordLink, Time } from "../ui/text";
 import { HeatMap } from "./heat-map";
@@ -41,7 +44,7 @@ export function NamespacesPage() {
             Replicas: (namespace) => namespace.replicas,
             Strategy: (namespace) => words(namespace.strategy),
             Ownership: ownershipOf,
-            Service: (namespace) => namespace.service,
+            Service: ({ service }) => service && <RecordLink kind="service" id={service} />,
           }}
         />
       </div>
@@ -83,19 +86,27 @@ function Locate({ namespace }: { namespace: string }) {
   const query = useQuery(
     async (reader) => (key ? reader.get("/meshkit/shards:locate", { namespace, key }) : null),
     [namespace, key],
-    { on: key ? changesShardOf(namespace) : [] },
+    key ? { on: changesShardOf(namespace), everyMs: POLL_MS } : { on: [] },
   );
+  const isKnown = useIsKnown(query);
   return (
     <Section title="Locate a key">
       <FilterField label="Key" placeholder="such as customer-17" value={key} onChange={setKey} />
       <Loaded query={query}>
         {(shard) =>
           shard && (
-            <p role="status">
-              The key is in <RecordLink kind="shard" id={`${namespace}/${shard.shard}`} />, owned by{" "}
-              {shard.owner ? <RecordLink kind="peer" id={shard.owner} /> : "no peer"}.
-              {shard.readers.length > 0 && ` It has ${count(shard.readers.length, "reader")}.`}
-            </p>
+            <>
+              <p role="status">
+                <ServingBadge serving={shard.serving} isKnown={isKnown} /> The key is in{" "}
+                <RecordLink kind="shard" id={`${namespace}/${shard.shard}`} />, owned by{" "}
+                {shard.owner ? <RecordLink kind="peer" id={shard.owner} /> : "no peer"}.
+                {shard.readers.length > 0 && ` It has ${count(shard.readers.length, "reader")}.`}
+              </p>
+              <ServingNotice serving={shard.serving} isKnown={isKnown} />
+              <p>
+                <a href={href(["why", namespace], { key })}>Timeline of this key</a>
+              </p>
+            </>
           )
         }
       </Loaded>
@@ -116,7 +127,7 @@ function Details({ namespace }: { namespace: Schema<"Namespace"> }) {
           Replicas: namespace.replicas,
           Strategy: words(namespace.strategy),
           Ownership: ownershipOf(namespace),
-          Service: namespace.service,
+          Service: namespace.service && <RecordLink kind="service" id={namespace.service} />,
           Selector: namespace.selector,
           "Preferred region": namespace.region,
           "Hand-off": policy && words(policy.handOff),

@@ -1,19 +1,20 @@
-// The first page: what needs a person, and the state of nodes, peers and shards.
+// The first page: the services, what needs a person, and the state of nodes, peers and shards.
 
-import type { ComponentChildren } from "preact";
 import { useContext } from "preact/hooks";
 import type { Schema, Status } from "../api/types";
 import { POLL_MS } from "../state/live";
 import { useList, useQuery } from "../state/query";
 import { href } from "../state/router";
-import { SummaryContext } from "../state/summary";
-import { duration, number, sum } from "../ui/format";
-import { Bar, Facts, Loaded, Notice, Page, Section } from "../ui/layout";
+import { isAway, isOutdated, SummaryContext } from "../state/summary";
+import { Breakdown, type Part } from "../ui/figure";
+import { duration, number } from "../ui/format";
+import { Facts, Loaded, Notice, Page, Section } from "../ui/layout";
 import { Table } from "../ui/table";
-import { Badge, Message, Time, type Tone } from "../ui/text";
-import { type Finding, findings } from "./attention";
+import { Badge, Time, type Tone } from "../ui/text";
+import { Attention, AttentionLink, findings } from "./attention";
 import { OperationTable } from "./operations";
 import { ClusterTable } from "./replication";
+import { Services } from "./services";
 
 export function OverviewPage() {
   const summary = useContext(SummaryContext);
@@ -28,16 +29,21 @@ export function OverviewPage() {
     first: 10,
   });
   const isComplete = summary.approvals.data && summary.plans.data && (replication.data || !isReplicated);
+  const isCurrent = isComplete && !isAway(summary.status);
+  const found = summary.status.data ? findings(summary.status.data, summary, replication.data) : [];
   return (
-    <Page title="Overview">
+    <Page title="Overview" badges={<AttentionLink found={found} />}>
       <Loaded query={summary.status}>
         {(status) => (
           <>
-            <Attention
-              found={findings(status, summary, replication.data)}
-              isCurrent={Boolean(isComplete) && !summary.status.error}
-            />
-            <Figures status={status} />
+            <Services />
+            <Attention found={found} />
+            {!found.length && (
+              <Notice tone={isCurrent ? "good" : "quiet"}>
+                <strong>{isCurrent ? "Nothing needs attention." : "Waiting for current data…"}</strong>
+              </Notice>
+            )}
+            <Figures status={status} isStale={isOutdated(summary.status)} />
             {Boolean(running.data?.items.length) && (
               <Section title="Running operations">
                 <OperationTable query={running} />
@@ -56,99 +62,50 @@ export function OverviewPage() {
   );
 }
 
-function Attention({ found, isCurrent }: { found: Finding[]; isCurrent: boolean }) {
-  if (!found.length) {
-    return (
-      <Notice tone={isCurrent ? "good" : "quiet"}>
-        <strong>{isCurrent ? "Nothing needs attention." : "Waiting for current data…"}</strong>
-      </Notice>
-    );
-  }
-  return (
-    <Section title="Needs attention">
-      <ul class="findings">
-        {found.map(({ tone, text, more, link }) => (
-          <li key={text + link}>
-            <Badge value={tone === "bad" ? "problem" : "review"} tone={tone} />
-            <div>
-              {link ? (
-                <a href={link}>
-                  <Message text={text} />
-                </a>
-              ) : (
-                <Message text={text} />
-              )}
-              {more && (
-                <div>
-                  <small>
-                    <Message text={more} />
-                  </small>
-                </div>
-              )}
-            </div>
-          </li>
-        ))}
-      </ul>
-    </Section>
-  );
-}
-
-type Part = [tone: Tone, size: number, label: string, link?: string];
-
-function Figure({ title, value, parts }: { title: string; value?: ComponentChildren; parts: Part[] }) {
-  const total = sum(parts.map(([, size]) => size));
-  const shown = parts.filter(([, size]) => size > 0);
-  return (
-    <section class="card figure" aria-label={title}>
-      <h2>{title}</h2>
-      <strong>{value ?? number(total)}</strong>
-      <Bar parts={shown.map(([tone, size]) => [tone, size])} total={total} />
-      <ul class="legend">
-        {shown.map(([tone, size, label, link]) => (
-          <li key={label} class={tone}>
-            {link ? <a href={link}>{`${number(size)} ${label}`}</a> : `${number(size)} ${label}`}
-          </li>
-        ))}
-      </ul>
-    </section>
-  );
-}
-
-function Figures({ status }: { status: Status }) {
+function Figures({ status, isStale }: { status: Status; isStale: boolean }) {
   const { peers, peersByHealth: health, shards, votersReachable, votersNeeded } = status;
   const voters = status.nodes.filter((node) => node.voter).length;
   const linked = (page: string, filter: string, parts: [Tone, number | undefined, string][]) =>
     parts.map(([tone, size, name]): Part => [tone, size ?? 0, name, href([page], { [filter]: name.toUpperCase() })]);
   return (
     <div class="figures">
-      <Figure
+      <Breakdown
         title="Quorum"
-        value={status.quorum ? `${votersReachable} of ${voters}` : "Lost"}
-        parts={[
-          ["good", votersReachable, `up, ${votersNeeded} needed`],
-          ["bad", voters - votersReachable, "down"],
-        ]}
+        value={isStale ? "Unknown" : status.quorum ? `${votersReachable} of ${voters}` : "Lost"}
+        parts={
+          isStale
+            ? []
+            : [
+                ["good", votersReachable, `up, ${votersNeeded} needed`],
+                ["bad", voters - votersReachable, "down"],
+              ]
+        }
       />
-      <Figure
+      <Breakdown
         title="Shards"
-        value={shards?.unserved ? `${number(shards.unserved)} unserved` : undefined}
+        value={
+          shards?.unserved ? (
+            <a href={href(["shards"], { served: "no" })}>{number(shards.unserved)} unserved</a>
+          ) : undefined
+        }
         parts={linked("shards", "status", [
-          ["good", shards?.active, "active"],
+          ["quiet", shards?.active, "active"],
           ["busy", shards?.moving, "moving"],
           ["warn", shards?.paused, "paused"],
           ["bad", shards?.disabled, "disabled"],
         ])}
       />
-      <Figure
+      <Breakdown
         title="Peers by health"
         parts={linked("peers", "health", [
           ["good", health?.alive, "alive"],
           ["warn", health?.suspect, "suspect"],
-          ["bad", health?.dead, "dead"],
+          ["bad", (health?.dead ?? 0) - (health?.stopped ?? 0), "dead"],
+          ["quiet", health?.stopped, "stopped"],
           ["quiet", health?.unknown, "unknown"],
         ])}
       />
-      <Figure
+      <Breakdown
         title="Peers by status"
         parts={linked("peers", "status", [
           ["good", peers?.active, "active"],

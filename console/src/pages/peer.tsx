@@ -8,6 +8,7 @@ import { record, useQuery } from "../state/query";
 import { href } from "../state/router";
 import { SummaryContext } from "../state/summary";
 import { Facts, Loaded, Notice, Page, Section } from "../ui/layout";
+import { healthOf } from "../ui/serving";
 import { Badge, labelsOf, RecordLink, Time } from "../ui/text";
 import { History } from "./audit";
 import { Explanation } from "./load";
@@ -22,7 +23,7 @@ export function PeerPage({ id }: { id: string }) {
     <Page
       title={id}
       parent={["Peers", "peers"]}
-      badges={peer && [peer.status, peer.health].map((value) => <Badge key={value} value={value} />)}
+      badges={peer && [peer.status, healthOf(peer)].map((value) => <Badge key={value} value={value} />)}
       actions={peer && <ActionButtons actions={peerActions(peer)} />}
     >
       {requests?.map((request) => (
@@ -73,7 +74,7 @@ function Details({ peer }: { peer: Peer }) {
           Region: peer.region,
           Zone: peer.zone,
           Role: peer.role,
-          Service: peer.service,
+          Service: peer.service && <RecordLink kind="service" id={peer.service} />,
           Weight: peer.weight,
           Labels: labelsOf(peer.labels),
           Metadata: labelsOf(peer.metadata),

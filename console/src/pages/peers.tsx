@@ -7,13 +7,15 @@ import { useList } from "../state/query";
 import { useParam } from "../state/router";
 import { EnumFilter, FilterField } from "../ui/fields";
 import { Page } from "../ui/layout";
+import { healthOf, type PeerHealth } from "../ui/serving";
 import { ListTable } from "../ui/table";
 import { Badge, labelsOf, RecordLink } from "../ui/text";
 
 interface Filter {
   text: string;
   status: Peer["status"];
-  health: Peer["health"];
+  health: PeerHealth;
+  service: string;
 }
 
 function searchable({ id, endpoints, zone, region, role, service, labels }: Peer): string {
@@ -21,11 +23,12 @@ function searchable({ id, endpoints, zone, region, role, service, labels }: Peer
   return [id, ...endpoints, zone, region, role, service, ...pairs].join(" ").toLowerCase();
 }
 
-async function search(reader: Reader, { text, status, health }: Filter, limit: number): Promise<List<Peer>> {
-  if (!text && !health) return reader.list("/meshkit/peers", { status }, limit);
+async function search(reader: Reader, { text, status, health, service }: Filter, limit: number): Promise<List<Peer>> {
+  if (!text && !health && !service) return reader.list("/meshkit/peers", { status }, limit);
   const terms = text.toLowerCase().split(/\s+/);
   const found = await findPeers(reader, (peer) => {
-    if ((status && peer.status !== status) || (health && peer.health !== health)) return false;
+    if ((status && peer.status !== status) || (health && healthOf(peer) !== health)) return false;
+    if (service && peer.service !== service) return false;
     const haystack = searchable(peer);
     return terms.every((term) => haystack.includes(term));
   });
@@ -35,8 +38,9 @@ async function search(reader: Reader, { text, status, health }: Filter, limit: n
 export function PeersPage() {
   const [text, setText] = useParam("q");
   const [status, setStatus] = useParam<Peer["status"]>("status");
-  const [health, setHealth] = useParam<Peer["health"]>("health");
-  const filter = { text, status, health };
+  const [health, setHealth] = useParam<PeerHealth>("health");
+  const [service, setService] = useParam("service");
+  const filter = { text, status, health, service };
   const peers = useList((reader, limit) => search(reader, filter, limit), [filter], { on: ["peer"] });
   return (
     <Page title="Peers">
@@ -53,19 +57,20 @@ export function PeersPage() {
             label="Health"
             value={health}
             onChange={setHealth}
-            values={["ALIVE", "SUSPECT", "DEAD", "UNKNOWN"]}
+            values={["ALIVE", "SUSPECT", "DEAD", "STOPPED", "UNKNOWN"]}
           />
+          <FilterField label="Service" value={service} onChange={setService} />
         </div>
         <ListTable
           query={peers}
           rowKey={(peer) => peer.id}
-          empty={text || status || health ? "No peer matches." : "No peer has registered or joined yet."}
+          empty={text || status || health || service ? "No peer matches." : "No peer has registered or joined yet."}
           columns={{
             Peer: (peer) => <RecordLink kind="peer" id={peer.id} />,
             Status: (peer) => <Badge value={peer.status} />,
-            Health: (peer) => <Badge value={peer.health} />,
+            Health: (peer) => <Badge value={healthOf(peer)} />,
             Zone: (peer) => peer.zone,
-            Service: (peer) => peer.service,
+            Service: ({ service }) => service && <RecordLink kind="service" id={service} />,
             Endpoint: (peer) => peer.endpoints[0],
             Labels: (peer) => labelsOf(peer.labels),
           }}

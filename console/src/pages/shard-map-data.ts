@@ -1,24 +1,29 @@
 // Reads a namespace's shard counts per peer, without listing its shards.
 
 import { useMemo } from "preact/hooks";
-import type { Reader } from "../api/client";
-import type { Change } from "../api/types";
+import type { List, Reader } from "../api/client";
+import type { Change, Shard } from "../api/types";
+import { POLL_MS } from "../state/live";
 import { type Query, useQuery } from "../state/query";
+import { useIsKnown } from "../state/summary";
 import { sum } from "../ui/format";
 
-/** The most shards of each exceptional status, and the most peers of each health, that the map marks. */
+/** The most shards that the map marks as moving, as paused, and as not served. */
 export const MARKED_MAX = 1000;
 
 export interface Holder {
   peer: string;
   owned: number;
   replicas: number;
+  /** A shard that is not served counts neither as moving nor as paused. */
   moving: number;
   incoming: number;
   paused: number;
-  disabled: number;
-  /** Set if the peer is suspect or dead. */
-  silence?: string;
+  unserved: number;
+  uncertain: number;
+  stopped: number;
+  /** The causes of the shards that are not served. */
+  causes: Set<string>;
   /** Its load in percent of its fair share, if its pool reports load. */
   percent?: number;
 }
@@ -28,44 +33,52 @@ export interface Placement {
   holders: Holder[];
   shards: number;
   unowned: number;
+  areUnownedUnserved: boolean;
+  /** True if the shards without a mark are known to be served. */
+  isRestServed: boolean;
   isPartlyMarked: boolean;
 }
 
-async function readPlacement(reader: Reader, namespace: string): Promise<Placement> {
-  const list = (status: "MOVING" | "PAUSED" | "DISABLED") =>
-    reader.list("/meshkit/shards", { namespace, status }, MARKED_MAX);
-  const [moving, paused, disabled] = await Promise.all([list("MOVING"), list("PAUSED"), list("DISABLED")]);
+async function readRecords(reader: Reader, namespace: string) {
+  const list = (status: "MOVING" | "PAUSED") => reader.list("/meshkit/shards", { namespace, status }, MARKED_MAX);
+  const [moving, paused] = await Promise.all([list("MOVING"), list("PAUSED")]);
   // The diff of a revision with itself has no changes, only the counts.
   const range = { fromRevision: moving.revision, toRevision: moving.revision };
   const { loads, shards } = await reader.get("/meshkit/shards:diff", { namespace, ...range });
+  return { moving, paused, loads, shards };
+}
+
+function placementOf(records: Awaited<ReturnType<typeof readRecords>>, notServed?: List<Shard>): Placement {
+  const { moving, paused, loads, shards } = records;
+  const none = { owned: 0, replicas: 0, moving: 0, incoming: 0, paused: 0, unserved: 0, uncertain: 0, stopped: 0 };
   const holders = new Map<string, Holder>();
   const holder = (peer: string) => {
-    const found = holders.get(peer) ?? { peer, owned: 0, replicas: 0, moving: 0, incoming: 0, paused: 0, disabled: 0 };
+    const found = holders.get(peer) ?? { peer, causes: new Set<string>(), ...none };
     holders.set(peer, found);
     return found;
   };
   for (const load of loads) Object.assign(holder(load.peer), { owned: load.ownedAfter, replicas: load.replicasAfter });
+  const marked = new Set<number>();
+  for (const { shard, owner, serving } of notServed?.items ?? []) {
+    if (!serving?.cause) continue;
+    marked.add(shard);
+    holder(owner).causes.add(serving.cause);
+    holder(owner)[serving.state === "UNSERVED" ? "unserved" : serving.state === "STOPPED" ? "stopped" : "uncertain"]++;
+  }
   for (const shard of moving.items) {
-    holder(shard.owner).moving++;
+    if (!marked.has(shard.shard)) holder(shard.owner).moving++;
     holder(shard.moving?.to ?? "").incoming++;
   }
-  for (const shard of paused.items) holder(shard.owner).paused++;
-  for (const shard of disabled.items) holder(shard.owner).disabled++;
+  for (const shard of paused.items) if (!marked.has(shard.shard)) holder(shard.owner).paused++;
+  const areUnownedUnserved = holder("").unserved > 0;
   holders.delete("");
   return {
     holders: [...holders.values()].sort((a, b) => (a.peer < b.peer ? -1 : 1)),
     shards,
     unowned: shards - sum(loads.map((load) => load.ownedAfter)),
-    isPartlyMarked: moving.hasMore || paused.hasMore || disabled.hasMore,
-  };
-}
-
-async function readSilent(reader: Reader) {
-  const read = (health: "SUSPECT" | "DEAD") => reader.getFromLeader("/meshkit/presence", { health, limit: MARKED_MAX });
-  const pages = await Promise.all([read("SUSPECT"), read("DEAD")]);
-  return {
-    health: new Map(pages.flatMap(({ items }) => items.map(({ peer, health }) => [peer, health.toLowerCase()]))),
-    hasMore: pages.some(({ nextCursor }) => nextCursor),
+    areUnownedUnserved,
+    isPartlyMarked: moving.hasMore || paused.hasMore || notServed?.hasMore === true,
+    isRestServed: notServed?.hasMore === false,
   };
 }
 
@@ -73,19 +86,15 @@ export function changesShardOf(namespace: string): (change: Change) => boolean {
   return ({ before, after }) => (after ?? before)?.shard?.namespace === namespace;
 }
 
-export function usePlacement(namespace: string): Query<Placement> & { isHealthUnknown: boolean } {
-  const placement = useQuery((reader) => readPlacement(reader, namespace), [namespace], {
-    on: changesShardOf(namespace),
-  });
-  const silent = useQuery(readSilent, [], { on: ({ before, after }) => before?.peer?.health !== after?.peer?.health });
-  const data = useMemo(
-    () =>
-      placement.data && {
-        ...placement.data,
-        holders: placement.data.holders.map((holder) => ({ ...holder, silence: silent.data?.health.get(holder.peer) })),
-        isPartlyMarked: placement.data.isPartlyMarked || silent.data?.hasMore === true,
-      },
-    [placement.data, silent.data],
+export function usePlacement(namespace: string): Query<Placement> {
+  const on = changesShardOf(namespace);
+  const records = useQuery((reader) => readRecords(reader, namespace), [namespace], { on });
+  const serving = useQuery(
+    (reader) => reader.list("/meshkit/shards", { namespace, notServed: true }, MARKED_MAX),
+    [namespace],
+    { on: (change) => on(change) || change.before?.peer?.health !== change.after?.peer?.health, everyMs: POLL_MS },
   );
-  return { data, error: placement.error, isHealthUnknown: silent.error !== undefined };
+  const notServed = useIsKnown(serving) ? serving.data : undefined;
+  const data = useMemo(() => records.data && placementOf(records.data, notServed), [records.data, notServed]);
+  return { data, error: records.error };
 }

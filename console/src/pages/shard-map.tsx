@@ -4,7 +4,7 @@ import { useMemo, useState } from "preact/hooks";
 import { useParam } from "../state/router";
 import { narrow } from "../state/screen";
 import { useStore } from "../state/store";
-import { count, number } from "../ui/format";
+import { count, number, words } from "../ui/format";
 import { HeatScale, heatClass } from "../ui/heat";
 import { Loaded, Notice, ProblemNotice, Section } from "../ui/layout";
 import { Squares } from "../ui/squares";
@@ -19,11 +19,11 @@ const NOTABLE_TILES = 12;
 const TILE_SQUARES_MAX = 120;
 const SHADES = 3;
 
-function describe({ owned, replicas, moving, incoming, paused, disabled, silence }: Holder): string {
-  const others = Object.entries({ leaving: moving, arriving: incoming, paused, disabled })
+function describe({ owned, replicas, moving, incoming, paused, unserved, uncertain, stopped, causes }: Holder): string {
+  const others = Object.entries({ unserved, uncertain, stopped, leaving: moving, arriving: incoming, paused })
     .filter(([, size]) => size > 0)
     .map(([name, size]) => `${number(size)} ${name}`);
-  return [silence, count(owned, "shard"), ...others, replicas > 0 && count(replicas, "replica")]
+  return [...[...causes].map(words), count(owned, "shard"), ...others, replicas > 0 && count(replicas, "replica")]
     .filter(Boolean)
     .join(", ");
 }
@@ -34,14 +34,14 @@ function isOverloaded({ percent = 0 }: Holder): boolean {
 
 /** Returns the tone of the peer's worst condition, or undefined. */
 function troubleOf(holder: Holder): string | undefined {
-  const { silence, disabled, paused, moving, incoming } = holder;
-  if (silence || disabled || isOverloaded(holder)) return "bad";
-  if (paused) return "warn";
-  return moving || incoming ? "busy" : undefined;
+  const { unserved, uncertain, stopped, paused, moving, incoming } = holder;
+  if (unserved || isOverloaded(holder)) return "bad";
+  if (uncertain || paused) return "warn";
+  return moving || incoming ? "busy" : stopped ? "quiet" : undefined;
 }
 
 function notable(holders: Holder[]): Holder[] {
-  const rank = (holder: Holder) => ["busy", "warn", "bad"].indexOf(troubleOf(holder) ?? "");
+  const rank = (holder: Holder) => ["quiet", "busy", "warn", "bad"].indexOf(troubleOf(holder) ?? "");
   const fullest = (a: Holder, b: Holder) => (b.percent ?? 0) - (a.percent ?? 0) || b.owned - a.owned;
   return [...holders].sort((a, b) => rank(b) - rank(a) || fullest(a, b)).slice(0, NOTABLE_TILES);
 }
@@ -59,11 +59,12 @@ function Tiles({ holders, most, loads }: { holders: Holder[]; most: number; load
   const [owner, setOwner] = useParam("owner");
   const scale = Math.ceil(most / TILE_SQUARES_MAX);
   const columns = most > 24 ? 20 : 12;
-  const squaresOf = ({ owned, moving, incoming, paused, disabled, silence }: Holder) => {
+  const squaresOf = ({ owned, moving, incoming, paused, unserved, uncertain, stopped }: Holder) => {
     const parts: [string, number][] = [
-      [silence ? "bad" : "good", owned - moving - paused - disabled],
-      ["warn", paused],
-      ["bad", disabled],
+      ["good", owned - moving - paused - unserved - uncertain - stopped],
+      ["warn", paused + uncertain],
+      ["bad", unserved],
+      ["quiet", stopped],
       ["busy", moving],
       ["busy arriving", incoming],
     ];
@@ -158,7 +159,7 @@ interface BodyProps {
 }
 
 function Body({ placement, percents, loads }: BodyProps) {
-  const { shards, unowned, isPartlyMarked } = placement;
+  const { shards, unowned, areUnownedUnserved, isPartlyMarked, isRestServed } = placement;
   const holders = useMemo(
     () => placement.holders.map((holder) => ({ ...holder, percent: percents?.get(holder.peer) })),
     [placement, percents],
@@ -167,8 +168,10 @@ function Body({ placement, percents, loads }: BodyProps) {
   const isLarge = holders.length > TILES_MAX;
   const totals = `${count(shards, "shard")} on ${count(holders.length, "peer")}`;
   return (
-    <>
-      {unowned > 0 && <Notice tone="bad">{count(unowned, "shard")} without an owner</Notice>}
+    <div class={isRestServed ? "map" : "map stale"}>
+      {unowned > 0 && (
+        <Notice tone={areUnownedUnserved ? "bad" : "quiet"}>{count(unowned, "shard")} without an owner</Notice>
+      )}
       <Overload holders={holders} />
       {loads ? (
         <>
@@ -185,10 +188,11 @@ function Body({ placement, percents, loads }: BodyProps) {
         <>
           <ul class="legend">
             <li>{totals}</li>
-            <li class="good">active</li>
+            <li class="good">{isRestServed ? "served" : "unknown"}</li>
             <li class="busy">moving</li>
-            <li class="warn">paused</li>
-            <li class="bad">disabled, or owner silent{isLarge && " or overloaded"}</li>
+            <li class="warn">paused or uncertain</li>
+            <li class="bad">unserved{isLarge && " or overloaded"}</li>
+            <li class="quiet">stopped</li>
           </ul>
           {isLarge && <PeerSquares holders={holders} most={most} />}
         </>
@@ -196,7 +200,7 @@ function Body({ placement, percents, loads }: BodyProps) {
       {isLarge && <h3>Peers with exceptions or the most load</h3>}
       {holders.length > 0 && <Tiles holders={isLarge ? notable(holders) : holders} most={most} loads={loads} />}
       {isPartlyMarked && <Notice tone="warn">Only the first {number(MARKED_MAX)} of each kind are marked.</Notice>}
-    </>
+    </div>
   );
 }
 
@@ -218,9 +222,7 @@ export function ShardMap({ namespace }: { namespace: string }) {
   );
   return (
     <Section title="Shard map" aside={colours}>
-      {(query.isHealthUnknown || error?.isTransient) && (
-        <Notice tone="warn">The leader does not respond, so health and load may be out of date.</Notice>
-      )}
+      {error?.isTransient && <Notice tone="warn">The leader does not respond, so the load may be out of date.</Notice>}
       {isByLoad && error && !error.isTransient && <ProblemNotice problem={error.problem} />}
       {coloured && !coloured.heaviest && <NoLoad />}
       <Loaded query={query}>

@@ -1,25 +1,33 @@
 // Lists of shards, and the page of one shard.
 
+import { useContext } from "preact/hooks";
 import { ActionButtons } from "../actions/buttons";
 import { shardActions } from "../actions/catalog";
 import type { Reader } from "../api/client";
-import type { Change, Shard } from "../api/types";
+import type { Change, Serving, Shard } from "../api/types";
+import { POLL_MS } from "../state/live";
 import { record, useList, useQuery } from "../state/query";
-import { useParam } from "../state/router";
-import { EnumFilter, FilterField } from "../ui/fields";
+import { href, useParam } from "../state/router";
+import { SummaryContext, useIsKnown } from "../state/summary";
+import { EnumFilter, FilterField, SelectField } from "../ui/fields";
 import { words } from "../ui/format";
 import { Facts, Loaded, Page, Section } from "../ui/layout";
 import { describeWidth, precedes, Range } from "../ui/range";
+import { ServingBadge, ServingNotice } from "../ui/serving";
 import { ListTable } from "../ui/table";
 import { Badge, RecordLink, reasonOf, Time } from "../ui/text";
 
 /** The most shards of one owner among which a shard's neighbours are searched. */
 const SIBLINGS_MAX = 5000;
+/** Lists omit `serving` for served shards, and older nodes for all. From this feature level, no node is older. */
+const SERVING_LEVEL = 5;
+const SERVED: Serving = { state: "SERVED", cause: "", detail: "", peer: "" };
 
 interface Filter {
   namespace?: string;
   owner?: string;
   status?: Shard["status"];
+  notServed?: true;
 }
 
 function matches({ namespace, owner, status }: Filter, shard?: Shard): boolean {
@@ -32,7 +40,18 @@ function matches({ namespace, owner, status }: Filter, shard?: Shard): boolean {
 }
 
 function ownerOf({ owner }: Shard) {
-  return owner ? <RecordLink kind="peer" id={owner} /> : <Badge value="no owner" tone="bad" />;
+  return owner ? <RecordLink kind="peer" id={owner} /> : <Badge value="no owner" />;
+}
+
+/** An active shard may be unserved, so only its serving state is green. */
+function StatusBadge({ status }: { status: string }) {
+  return <Badge value={status} tone={status === "ACTIVE" ? "quiet" : undefined} />;
+}
+
+/** Returns the lowest key hash of a shard. */
+function firstHashOf({ range, shard, shardCount }: Shard): string {
+  const shards = BigInt(shardCount || 1);
+  return range?.first ?? (((BigInt(shard) << 64n) + shards - 1n) / shards).toString(16).padStart(16, "0");
 }
 
 function linksTo(peers: string[]) {
@@ -50,8 +69,11 @@ function linksTo(peers: string[]) {
 export function ShardTable({ first, empty, ...filter }: Filter & { first?: number; empty: string }) {
   const shards = useList((reader, limit) => reader.list("/meshkit/shards", filter, limit), [filter], {
     on: ({ before, after }) => matches(filter, before?.shard) || matches(filter, after?.shard),
+    everyMs: POLL_MS,
     first,
   });
+  const isKnown = useIsKnown(shards);
+  const implied = (useContext(SummaryContext).status.data?.featureLevel ?? 0) >= SERVING_LEVEL ? SERVED : undefined;
   return (
     <ListTable
       query={shards}
@@ -59,7 +81,10 @@ export function ShardTable({ first, empty, ...filter }: Filter & { first?: numbe
       empty={empty}
       columns={{
         Shard: (shard) => <RecordLink kind="shard" id={`${shard.namespace}/${shard.shard}`} />,
-        Status: (shard) => <Badge value={shard.status} />,
+        Serving: ({ serving = implied }) => serving && <ServingBadge serving={serving} isKnown={isKnown} />,
+        Status: (shard) => <StatusBadge status={shard.status} />,
+        Cause: ({ serving }) => isKnown && serving?.cause && <code title={serving.detail}>{serving.cause}</code>,
+        Since: ({ serving }) => isKnown && serving?.since && <Time at={serving.since} />,
         Range: ({ range }) => range && <Range of={range} />,
         Owner: (shard) => !filter.owner && ownerOf(shard),
         "Moving to": ({ moving }) => moving && <RecordLink kind="peer" id={moving.to} />,
@@ -74,6 +99,7 @@ export function ShardTable({ first, empty, ...filter }: Filter & { first?: numbe
 export function FilteredShards({ namespace }: { namespace?: string }) {
   const [owner, setOwner] = useParam("owner");
   const [status, setStatus] = useParam<Shard["status"]>("status");
+  const [served, setServed] = useParam("served");
   return (
     <>
       <div class="filters">
@@ -84,17 +110,34 @@ export function FilteredShards({ namespace }: { namespace?: string }) {
           onChange={setStatus}
           values={["ACTIVE", "MOVING", "PAUSED", "DISABLED"]}
         />
+        <SelectField
+          label="Serving"
+          value={served}
+          onChange={setServed}
+          options={[
+            ["", "Any"],
+            ["no", "Not served"],
+          ]}
+        />
       </div>
-      <ShardTable namespace={namespace} owner={owner} status={status} first={25} empty="No shard matches." />
+      <ShardTable
+        notServed={served === "no" || undefined}
+        namespace={namespace}
+        owner={owner}
+        status={status}
+        first={25}
+        empty="No shard matches."
+      />
     </>
   );
 }
 
 export function ShardsPage() {
+  const [namespace] = useParam("namespace");
   return (
-    <Page title="Shards" parent={["Namespaces", "namespaces"]}>
+    <Page title="Shards" parent={namespace ? [namespace, "namespaces", namespace] : ["Namespaces", "namespaces"]}>
       <div class="card">
-        <FilteredShards />
+        <FilteredShards namespace={namespace} />
       </div>
     </Page>
   );
@@ -117,10 +160,14 @@ export function ShardPage({ namespace, shard: index }: { namespace: string; shar
   const id = `${namespace}/${index}`;
   const params = { namespace, shard: index };
   const on = record("shard", id);
-  const query = useQuery((reader) => reader.get("/meshkit/shards/{namespace}/{shard}", params), [id], { on });
+  const query = useQuery((reader) => reader.get("/meshkit/shards/{namespace}/{shard}", params), [id], {
+    on,
+    everyMs: POLL_MS,
+  });
+  const isKnown = useIsKnown(query);
   const history = useList(
     (reader, limit) => reader.list("/meshkit/shards/{namespace}/{shard}/history", params, limit),
-    [id],
+    [id, query.data?.serving?.cause],
     { on, first: 20 },
   );
   const shard = query.data;
@@ -129,22 +176,40 @@ export function ShardPage({ namespace, shard: index }: { namespace: string; shar
     <Page
       title={id}
       parent={[namespace, "namespaces", namespace]}
-      badges={shard && <Badge value={shard.status} />}
+      badges={
+        shard && (
+          <>
+            <ServingBadge serving={shard.serving} isKnown={isKnown} />
+            <StatusBadge status={shard.status} />
+          </>
+        )
+      }
       actions={shard && <ActionButtons actions={shardActions(shard, neighbours)} />}
     >
+      <ServingNotice serving={shard?.serving} isKnown={isKnown} />
       <Loaded query={query}>{(shard) => <Details shard={shard} neighbours={neighbours} />}</Loaded>
-      <Section title="History">
+      <Section
+        title="History"
+        aside={shard && <a href={href(["why", namespace], { hash: firstHashOf(shard) })}>Timeline of its first key</a>}
+      >
         <ListTable
           query={history}
           rowKey={(entry) => entry.revision}
           empty="The kept history has no change of this shard."
           columns={{
             Action: (entry) => entry.action,
-            Status: (entry) => <Badge value={entry.shard?.status ?? "removed"} />,
+            Status: (entry) => <StatusBadge status={entry.shard?.status ?? "removed"} />,
             Owner: ({ previousOwner, shard }) =>
               [...new Set([previousOwner, shard?.owner])].filter(Boolean).join(" → "),
             Range: ({ shard }) => shard?.range && <Range of={shard.range} />,
             Time: (entry) => <Time at={entry.at} />,
+            "Until then": ({ previousServing: before }) =>
+              before?.cause && (
+                <>
+                  {words(before.state)} since <Time at={before.since} />:{" "}
+                  <code title={before.detail}>{before.cause}</code>
+                </>
+              ),
             By: (entry) => entry.askedBy || entry.actor,
             Reason: (entry) => reasonOf({ reason: entry.reason || entry.why, ticket: entry.ticket }),
             "Part of": ({ plan, operation }) =>

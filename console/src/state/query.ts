@@ -11,11 +11,15 @@ const GAP_PER_DURATION = 3;
 const RETRY_MS = 2000;
 /** Behind a load balancer, a read may reach a node that is behind the watch. */
 const STALE_RETRIES_MAX = 3;
+/** A node that hangs causes no error for a long time, so polled data expires this long after the next poll is due. */
+const OVERDUE_MS = 3000;
 const FIRST_ITEMS = 50;
 
 export interface Query<T> {
   data?: T;
   error?: ApiError;
+  /** True if a poll is late, as when the node hangs or the tab was hidden. */
+  isOverdue?: boolean;
 }
 
 export interface Options {
@@ -110,6 +114,12 @@ export function useQuery<T>(load: (reader: Reader) => Promise<T>, inputs: unknow
   const latest = useRef({ load, options });
   latest.current = { load, options };
   const key = JSON.stringify(inputs);
+  const { everyMs } = options;
+  useLayoutEffect(() => {
+    if (!everyMs || query.isOverdue) return;
+    const timer = setTimeout(() => setQuery({ ...query, isOverdue: true }), everyMs + OVERDUE_MS);
+    return () => clearTimeout(timer);
+  }, [query, everyMs]);
   useLayoutEffect(() => new Loader(latest.current.load, latest.current.options, setQuery).start(), [key]);
   return query;
 }

@@ -1,6 +1,7 @@
 // Labelled form fields.
 
 import { useEffect, useId, useRef, useState } from "preact/hooks";
+import { useParam } from "../state/router";
 import { sentence, words } from "./format";
 
 export const TYPING_PAUSE_MS = 250;
@@ -64,4 +65,21 @@ export function SelectField({ label, value, onChange, options }: Props & { optio
 export function EnumFilter<T extends string>({ values, ...field }: Props & { value: T; values: NoInfer<T>[] }) {
   const options = values.map((value): [string, string] => [value, sentence(words(value))]);
   return <SelectField {...field} options={[["", "Any"], ...options]} />;
+}
+
+/** The address holds the time in UTC, so that a link means the same to every reader. */
+export function TimeFilter({ label, name }: { label: string; name: string }) {
+  const [value, setValue] = useParam(name);
+  const date = new Date(value);
+  const shifted = new Date(date.getTime() - date.getTimezoneOffset() * 60_000);
+  return (
+    <label class="field">
+      <span>{label} (local time)</span>
+      <input
+        type="datetime-local"
+        defaultValue={shifted.toJSON()?.slice(0, 16) ?? ""}
+        onChange={(event) => setValue(new Date(event.currentTarget.value).toJSON() ?? "")}
+      />
+    </label>
+  );
 }

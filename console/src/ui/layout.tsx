@@ -119,8 +119,8 @@ export function Bar({ parts, total }: { parts: [Tone, number][]; total: number }
   const shown = parts.filter(([, size]) => size > 0);
   return (
     <span class="bar" aria-hidden="true">
-      {shown.map(([tone, size]) => (
-        <span key={tone} class={tone} style={{ width: `${(100 * size) / total}%` }} />
+      {shown.map(([tone, size], index) => (
+        <span key={index} class={tone} style={{ width: `${(100 * size) / total}%` }} />
       ))}
     </span>
   );

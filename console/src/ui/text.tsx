@@ -8,10 +8,10 @@ import { words } from "./format";
 export type Tone = "good" | "busy" | "warn" | "bad" | "quiet";
 
 const TONES: Record<Exclude<Tone, "quiet">, string> = {
-  good: "active alive leader succeeded completed approved applied done passed steady streaming ready",
+  good: "healthy served active alive leader succeeded completed approved applied done passed steady streaming ready",
   busy: "draining running executing moving creating reshaping deleting seeding investigating",
-  warn: "cordoned suspect paused pending_approval plan_pending staged candidate throttled maintenance seed_needed",
-  bad: "dead unreachable failed rejected disabled fenced down refused",
+  warn: "degraded uncertain cordoned suspect paused pending_approval plan_pending staged candidate throttled maintenance seed_needed",
+  bad: "unhealthy unserved dead unreachable failed rejected disabled fenced down refused",
 };
 
 export function toneOf(value: string): Tone {
@@ -63,6 +63,7 @@ export function Clock({ atMs, withSeconds }: { atMs: number; withSeconds?: boole
 }
 
 const PAGES = new Map([
+  ["service", "services"],
   ["peer", "peers"],
   ["namespace", "namespaces"],
   ["shard", "shards"],

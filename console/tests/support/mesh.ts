@@ -37,6 +37,7 @@ export class Mesh {
   private readonly children: ChildProcess[] = [];
   private readonly agents: ChildProcess[] = [];
   private readonly heartbeats = new Map<string, NodeJS.Timeout>();
+  private readonly secrets = new Map<string, string>();
   private agent?: Agent;
   file!: DevFile;
   /** The output of `meshkit-node dev`. */
@@ -152,9 +153,16 @@ export class Mesh {
 
   /** Joins a peer that accepts ranges, sends `report` in its heartbeats, and acknowledges no move. */
   async addReportingPeer(service: string, id: string, report: () => Promise<object>): Promise<void> {
-    const request = { id, endpoints: ["127.0.0.1:9001"], acceptsRanges: true };
+    const request = { id, endpoints: [`127.0.0.1:${9001 + this.secrets.size}`], acceptsRanges: true };
     const { secret } = await this.send<{ secret: string }>("POST", `/meshkit/services/${service}:join`, request);
+    this.secrets.set(id, secret);
     await this.keepAlive(id, secret, report);
+  }
+
+  /** Ends a reporting peer. */
+  async leave(id: string, request: { crashed?: boolean } = {}): Promise<void> {
+    this.silence(id);
+    await this.send("POST", `/meshkit/peers/${id}:leave`, request, this.secrets.get(id));
   }
 
   private async keepAlive(id: string, token: string, report: () => Promise<object>): Promise<void> {

@@ -1,0 +1,201 @@
+// The overview's list of services, and the page of one service.
+
+import { useContext } from "preact/hooks";
+import type { ApiError, List, Reader } from "../api/client";
+import type { Change, Service } from "../api/types";
+import { POLL_MS } from "../state/live";
+import { useList, useQuery } from "../state/query";
+import { href } from "../state/router";
+import { isOutdated, SummaryContext, useIsKnown } from "../state/summary";
+import { Figure, Legend, type Part } from "../ui/figure";
+import { count, number, sentence } from "../ui/format";
+import { Facts, Loaded, Notice, Page, Section } from "../ui/layout";
+import { Cause } from "../ui/serving";
+import { ListTable, LongTable, Table } from "../ui/table";
+import { Badge, Message, RecordLink, Time } from "../ui/text";
+import { Attention, findingOf } from "./attention";
+import { extremeOf, formatted, HourPlot, MEASURES, SERVED } from "./last-hour";
+
+const FIRST_SERVICES = 10;
+
+function peersOf({ name, peers }: Service): Part[] {
+  const link = (health: string) => href(["peers"], { service: name, health });
+  return [
+    ["good", peers?.alive ?? 0, "alive", link("ALIVE")],
+    ["busy", peers?.starting ?? 0, "starting", link("UNKNOWN")],
+    ["warn", peers?.suspect ?? 0, "suspect", link("SUSPECT")],
+    ["bad", peers?.dead ?? 0, "dead", link("DEAD")],
+    ["quiet", peers?.stopped ?? 0, "stopped", link("STOPPED")],
+  ];
+}
+
+function changesService({ kind, before, after }: Change): boolean {
+  return kind === "namespace" || before?.peer?.health !== after?.peer?.health;
+}
+
+/** Reads the first services by name, and the troubled ones, which come first. */
+async function readServices(reader: Reader, troubled: string[], limit: number): Promise<List<Service>> {
+  const list = await reader.list("/meshkit/services", {}, limit);
+  const beyond = troubled.filter((name) => list.hasMore && !list.items.some((service) => service.name === name));
+  const read = (name: string) => reader.getFromLeader("/meshkit/services/{name}", { name });
+  const items = [...list.items, ...(await Promise.all(beyond.slice(0, FIRST_SERVICES).map(read)))];
+  const rank = ({ health }: Service) => ["degraded", "unhealthy"].indexOf(health);
+  return { ...list, items: items.sort((a, b) => rank(b) - rank(a)) };
+}
+
+function Unknown({ error }: { error?: ApiError }) {
+  if (error?.isUnknownCall) {
+    return <Notice tone="quiet">The leader runs an older version. Services appear once it is upgraded.</Notice>;
+  }
+  return (
+    <Notice tone="warn">
+      The control plane cannot tell which keys are served now. Without it, peers stop their exclusive shards when their
+      leases expire.
+    </Notice>
+  );
+}
+
+/** Returns true for an error that `Unknown` does not explain. */
+function isRefusal(error?: ApiError): boolean {
+  return error !== undefined && !error.isTransient && !error.isUnknownCall;
+}
+
+export function Services() {
+  const status = useContext(SummaryContext).status.data;
+  const alarming = status?.findings?.filter(({ service, severity }) => service && severity !== "notice") ?? [];
+  const troubled = [...new Set(alarming.map(({ service }) => service))];
+  const query = useList((reader, limit) => readServices(reader, troubled, limit), [troubled, status?.health], {
+    on: changesService,
+    everyMs: POLL_MS,
+    first: FIRST_SERVICES,
+  });
+  const isKnown = useIsKnown(query);
+  const isUnknown = !isKnown && !isRefusal(query.error);
+  const measures = MEASURES.map((measure) => [measure.title, (it: Service) => isKnown && formatted(measure, it)]);
+  return (
+    <Section title="Services">
+      {isUnknown && <Unknown error={query.error} />}
+      {(query.data || !isUnknown) && (
+        <ListTable
+          query={isUnknown ? { ...query, error: undefined } : query}
+          rowKey={({ name }) => name}
+          empty="There is no service yet."
+          columns={{
+            Service: ({ name }) => <RecordLink kind="service" id={name} />,
+            Health: ({ health }) => <Badge value={isKnown ? health : "unknown"} />,
+            ...Object.fromEntries(measures),
+            Peers: (service) => isKnown && <Legend parts={peersOf(service)} />,
+            Moves: ({ moving }) => isKnown && moving > 0 && number(moving),
+            "Served, last hour": (service) => isKnown && <HourPlot measure={SERVED} service={service} />,
+          }}
+        />
+      )}
+    </Section>
+  );
+}
+
+export function ServicePage({ name }: { name: string }) {
+  const query = useQuery((reader) => reader.getFromLeader("/meshkit/services/{name}", { name }), [name], {
+    on: (change) => changesService(change) || change.kind === "shard",
+    everyMs: POLL_MS,
+  });
+  const isKnown = useIsKnown(query);
+  const { status } = useContext(SummaryContext);
+  const isLoading = !status.data && !isOutdated(status);
+  const service = isLoading ? undefined : query.data;
+  return (
+    <Page title={name} parent={["Overview"]} badges={service && <Badge value={isKnown ? service.health : "unknown"} />}>
+      {isKnown || isLoading || isRefusal(query.error) ? (
+        <Loaded query={{ ...query, data: service }}>{(service) => <Present service={service} />}</Loaded>
+      ) : (
+        <Unknown error={query.error} />
+      )}
+      {service && <Namespaces service={service} />}
+    </Page>
+  );
+}
+
+function Present({ service }: { service: Service }) {
+  const peers = peersOf(service);
+  return (
+    <>
+      <div class="figures">
+        {MEASURES.map((measure) => (
+          <Figure key={measure.title} title={measure.title} value={formatted(measure, service) ?? "–"}>
+            <HourPlot measure={measure} service={service} />
+            <small>{extremeOf(measure, service.lastHour)}</small>
+          </Figure>
+        ))}
+      </div>
+      <Attention found={service.findings.map((finding) => findingOf({ ...finding, service: "" }))} />
+      {service.outages.length > 0 && <Outages service={service} />}
+      {service.moving > 0 && <Moves service={service} />}
+      <Section title="Details">
+        <Facts
+          of={{
+            Peers: peers.some(([, size]) => size > 0) ? <Legend parts={peers} /> : "none",
+            Shards: number(service.shards),
+          }}
+        />
+      </Section>
+    </>
+  );
+}
+
+function Outages({ service: { outages } }: { service: Service }) {
+  return (
+    <Section title="Not served">
+      <LongTable
+        rows={outages}
+        first={10}
+        rowKey={({ namespace, shard }) => `${namespace}/${shard}`}
+        columns={{
+          Shards: ({ namespace, shards }) => (
+            <a href={href(["shards"], { namespace, served: "no" })}>
+              {count(shards, "shard")} of {namespace}
+            </a>
+          ),
+          State: ({ serving }) => serving && <Badge value={serving.state} />,
+          Since: ({ serving }) => <Time at={serving?.since} />,
+          Longest: ({ namespace, shard }) => <RecordLink kind="shard" id={`${namespace}/${shard}`} />,
+          Cause: ({ serving }) => serving && <Cause of={serving} />,
+        }}
+      />
+    </Section>
+  );
+}
+
+function Moves({ service: { moves, moving } }: { service: Service }) {
+  return (
+    <Section title="Moves" aside={moving > moves.length && `The oldest ${moves.length} of ${number(moving)}`}>
+      <Table
+        rows={moves}
+        rowKey={({ namespace, shard }) => `${namespace}/${shard}`}
+        columns={{
+          Shard: ({ namespace, shard }) => <RecordLink kind="shard" id={`${namespace}/${shard}`} />,
+          Step: ({ moving }) => moving && <Badge value={moving.step} tone="busy" />,
+          From: ({ from }) => from && <RecordLink kind="peer" id={from} />,
+          To: ({ moving }) => moving && <RecordLink kind="peer" id={moving.to} />,
+          Since: ({ since }) => since && <Time at={since} />,
+          "Blocked by": ({ blockedBy }) => blockedBy && <Message text={sentence(blockedBy)} />,
+        }}
+      />
+    </Section>
+  );
+}
+
+function Namespaces({ service: { namespaces } }: { service: Service }) {
+  return (
+    <Section title="Namespaces">
+      <LongTable
+        rows={namespaces}
+        rowKey={(id) => id}
+        empty="The service has no namespace."
+        columns={{
+          Namespace: (id) => <RecordLink kind="namespace" id={id} />,
+          Timeline: (id) => <a href={href(["why", id])}>Why was a key down?</a>,
+        }}
+      />
+    </Section>
+  );
+}
