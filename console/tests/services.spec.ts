@@ -120,7 +120,7 @@ test("a failing service comes first from beyond the first page, and shows what b
   obstacles.set("search-1", [{ kind: "DRAINING", namespace: "search", shards: [0], age: "3s", detail: HOSTILE }]);
   await mesh().send("POST", "/meshkit/shards/search/0:move", { to: "search-2", reason: HOSTILE, ticket: "OPS-7" });
   await rowOf(page, "search").getByRole("link", { name: "search" }).click();
-  await expect(section(page, "Errors").getByRole("img")).toHaveAccessibleName(/highest 25 %/);
+  await expect(section(page, "Errors").getByRole("img")).toHaveAccessibleName(/highest 25\s%/);
   await expect(cell(section(page, "Moves"), "Blocked by")).toContainText(HOSTILE);
   await inspectLooks(page, "service-moving");
   await page.goto(mesh().url("/why/search?hash=0000000000000000"));

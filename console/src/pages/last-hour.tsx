@@ -42,12 +42,12 @@ export function formatted({ of, format }: Measure, sample: Parameters<Measure["o
   return value === undefined ? undefined : format(value);
 }
 
-/** Returns the worst minute as text. */
-export function extremeOf(measure: Measure, samples: Sample[]): string {
-  const values = samples.flatMap((sample) => measure.of(sample) ?? []);
+/** Returns the extreme of the last hour and the present, as text. */
+export function extremeOf(measure: Measure, service: Service): string {
+  const values = [...service.lastHour, service].flatMap((sample) => measure.of(sample) ?? []);
   if (!values.length) return "Last hour: no data";
-  if (measure === SERVED) return `Last hour: lowest ${measure.format(Math.min(...values))}`;
-  return `Last hour: highest ${measure.format(Math.max(...values))}`;
+  const [word, value] = measure === SERVED ? ["lowest", Math.min(...values)] : ["highest", Math.max(...values)];
+  return `Last hour: ${word} ${measure.format(value).replaceAll(" ", "\u00a0")}`;
 }
 
 /** Draws a bar for each minute. The newest sample is at the right edge, since the browser's clock may be wrong. */
@@ -72,7 +72,7 @@ export function HourPlot({ measure, service }: { measure: Measure; service: Serv
       viewBox={`0 0 ${MINUTES} 1`}
       preserveAspectRatio="none"
       role="img"
-      aria-label={`${measure.title}. ${extremeOf(measure, samples)}`}
+      aria-label={`${measure.title}. ${extremeOf(measure, service)}`}
     >
       <path class="known" d={points.map(({ x }) => `M${x} 0h1V1H${x}z`).join("")} />
       <path class={measure.tone} d={bars(1, (share) => share)} />

@@ -85,7 +85,9 @@ function Figures({ status, isStale }: { status: Status; isStale: boolean }) {
         title="Shards"
         value={
           shards?.unserved ? (
-            <a href={href(["shards"], { served: "no" })}>{number(shards.unserved)} unserved</a>
+            <a class="bad" href={href(["shards"], { served: "no" })}>
+              {number(shards.unserved)} unserved
+            </a>
           ) : undefined
         }
         parts={linked("shards", "status", [

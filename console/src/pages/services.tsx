@@ -49,8 +49,8 @@ function Unknown({ error }: { error?: ApiError }) {
   }
   return (
     <Notice tone="warn">
-      The control plane cannot tell which keys are served now. Without it, peers stop their exclusive shards when their
-      leases expire.
+      This page cannot tell which keys are served now. If the control plane is down, peers stop their exclusive shards
+      when their leases expire.
     </Notice>
   );
 }
@@ -123,7 +123,7 @@ function Present({ service }: { service: Service }) {
         {MEASURES.map((measure) => (
           <Figure key={measure.title} title={measure.title} value={formatted(measure, service) ?? "–"}>
             <HourPlot measure={measure} service={service} />
-            <small>{extremeOf(measure, service.lastHour)}</small>
+            <small>{extremeOf(measure, service)}</small>
           </Figure>
         ))}
       </div>

@@ -84,7 +84,7 @@ function Result({ read, endsNow }: { read: (reader: Reader) => Promise<Timeline>
         >
           <Strip timeline={timeline} />
           {isAway(status) && (
-            <Notice tone="warn">The control plane is away, so the newest outages may be missing.</Notice>
+            <Notice tone="warn">This node may be out of date, so the newest outages may be missing.</Notice>
           )}
           {timeline.unknown.map((text) => (
             <Notice key={text} tone="quiet">
@@ -118,7 +118,7 @@ function Strip({ timeline: { from, to, outages, changes } }: { timeline: Timelin
             Date.parse(at) >= start && <span key={revision} class="busy" style={{ right: `${100 - offset(at)}%` }} />,
         )}
       </div>
-      <small class="time-axis">
+      <small class="card-head">
         <Time at={from} />
         <Time at={to} />
       </small>

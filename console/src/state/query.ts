@@ -100,7 +100,9 @@ class Loader<T> {
     if (this.abort.signal.aborted) return;
     this.show({ data: this.data, error });
     const busyMs = error ? 0 : performance.now() - started;
-    this.nextStart = started + Math.max(GAP_MS, GAP_PER_DURATION * busyMs);
+    // One slow response must not delay the next poll, or the data would expire.
+    const nextPollMs = busyMs + (this.options.everyMs ?? Number.POSITIVE_INFINITY);
+    this.nextStart = started + Math.max(GAP_MS, Math.min(GAP_PER_DURATION * busyMs, nextPollMs));
     const isStale = this.wantedRevision > Math.max(this.loadedRevision, 0);
     if (error?.isTransient) this.schedule(RETRY_MS);
     else if (isStale && this.staleRetries++ < STALE_RETRIES_MAX) this.schedule(0);
