@@ -46,6 +46,7 @@ pub const TESTED: &[Plant] = &[
     Plant::new("load::ranges::reused_number_inherits_no_estimate_or_report", "reused-estimate", "A shard inherits the load of an earlier shard with its number."),
     Plant::new("control::elastic::rules::load_that_swings_around_split_threshold_splits_once", "merge-at-split-threshold", "Shards merge below the load at which they split."),
     Plant::new("elastic::joining::old_process_gets_a_name_only_after_its_elastic_shards_have_moved", "old-peer-takes-range", "A process that does not accept ranges gets an elastic shard by taking a name over."),
+    Plant::new("serving::stories::crash_loop_keeps_its_clock_through_restarts_and_elections", "restarted-outage-clock", "An outage begins anew with each process of its owner."),
 ];
 
 /// The bugs that a scenario has to catch.
@@ -104,7 +105,6 @@ pub const ALL: &[Plant] = &[
     Plant::new("services", "unbraked-crash", "The crash brake is off."),
     Plant::new("services", "hidden-crash", "The shards of a crashed or silent owner count as served."),
     Plant::new("services", "ignored-obstacles", "The leader drops the obstacles that peers report."),
-    Plant::new("services", "restarted-outage-clock", "An outage begins anew with each process of its owner."),
     Plant::new("services", "forgotten-observations", "`mesh why` ignores what the leader has observed."),
     Plant::new("services", "alarming-move", "A shard counts as unserved as soon as a move stops it."),
     Plant::new("services", "alarming-stop", "A service that was stopped on purpose counts as unserved."),

@@ -27,6 +27,10 @@ pub enum FaultClass {
 }
 
 impl FaultClass {
+    pub(super) fn may_replace_leader(self) -> bool {
+        matches!(self, Self::ControlPlane | Self::Network | Self::Rollback)
+    }
+
     pub(super) fn causes(self) -> &'static [&'static str] {
         match self {
             Self::Death => &["owner_crashed", "crash_loop", "owner_silent"],

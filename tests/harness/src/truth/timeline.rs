@@ -72,8 +72,15 @@ impl<'a> Explanation<'a> {
     fn check_shown(&self, accounts: &Accounts, gap: &Gap) -> Result<(), String> {
         let shown = self.causes.iter().map(|(period, _)| period);
         let holes = subtract(&gap.during, shown.chain(self.lost));
-        let missing: Duration = holes.iter().map(length).sum();
-        if missing > length(&gap.during) / 2 || holes.iter().any(|hole| length(hole) > HOLE_MAX) {
+        let is_too_long = |hole: &Period| {
+            let mut faults = accounts.faults.iter().filter(|fault| overlap(&fault.during, hole));
+            // Heartbeats are not replicated, so a new leader counts a peer's silence anew.
+            match faults.any(|fault| fault.class.may_replace_leader()) {
+                true => length(hole) >= OUTAGE,
+                false => length(hole) > HOLE_MAX,
+            }
+        };
+        if holes.iter().any(is_too_long) {
             return Err(format!("omits {holes:.1?}"));
         }
         let is_known = subtract(&gap.during, self.lost)
