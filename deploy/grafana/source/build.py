@@ -9,9 +9,11 @@ import agent_dashboard
 import mesh_dashboard
 import node_dashboard
 import replication_dashboard
+import services_dashboard
 import shards_dashboard
 
 OUTPUT = Path(__file__).resolve().parent.parent / "dashboards"
+MODULES = (services_dashboard, mesh_dashboard, shards_dashboard, replication_dashboard, node_dashboard, agent_dashboard)
 
 
 def main() -> int:
@@ -20,7 +22,7 @@ def main() -> int:
     parser.add_argument("--check", action="store_true", help="write nothing, and exit with 1 if a file differs")
     check = parser.parse_args().check
     code = 0
-    for module in (mesh_dashboard, shards_dashboard, replication_dashboard, node_dashboard, agent_dashboard):
+    for module in MODULES:
         path = OUTPUT / f"{module.__name__.removesuffix('_dashboard')}.json"
         text = json.dumps(module.DASHBOARD, indent=2) + "\n"
         if not check:

@@ -21,7 +21,7 @@ SERIES_COLOURS = {
     "orange": "suspect|draining|paused|skipped|cancelled",
     "red": "dead|failed|timed_out",
     "blue": "moving|cordoned",
-    "purple": "unknown|drained|disabled",
+    "purple": "unknown|drained|disabled|stopped",
 }
 
 
@@ -132,7 +132,13 @@ def _variable(name: str, label: str, query: str, multi: bool) -> Json:
 
 
 MESH_VARIABLE = _variable("mesh", "Mesh", "label_values(meshkit_revision, job)", multi=False)
-SERVICE_VARIABLE = _variable("mesh", "Service", "label_values(meshkit_agent_requests_total, job)", multi=False)
+SERVICE_VARIABLE = _variable(
+    "service", "Service", f"label_values(meshkit_service_peers{{{MESH}}}, service)", multi=True
+)
+AGENT_VARIABLES = [
+    _variable("mesh", "Job", "label_values(meshkit_agent_requests_total, job)", multi=False),
+    _variable("service", "Service", f"label_values(meshkit_agent_requests_total{{{MESH}}}, service)", multi=True),
+]
 CLUSTER_VARIABLE = _variable("cluster", "Cluster", f"label_values(up{{{MESH}}}, node_cluster)", multi=True)
 NODE_VARIABLE = _variable("node", "Node", f"label_values(up{{{CLUSTER}}}, instance)", multi=True)
 

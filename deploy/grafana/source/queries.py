@@ -2,6 +2,7 @@
 
 MESH = 'job="$mesh"'
 CLUSTER = f'{MESH}, node_cluster=~"$cluster"'
+SERVICE = f'{MESH}, service=~"$service"'
 NODE = f'{CLUSTER}, instance=~"$node"'
 
 # A partitioned node keeps old counts, and a deposed cluster may have a higher revision in an older epoch.

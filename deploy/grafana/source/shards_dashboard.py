@@ -42,9 +42,9 @@ DASHBOARD = dashboard(
             thresholds=RED_FROM_ONE,
         ),
         stat(
-            "Shards on silent peers",
-            "Shards whose owner is suspect, dead or has never sent a heartbeat. They may be unserved.",
-            (replicated("meshkit_shards_owned_by_silent"), "on silent peers"),
+            "Unserved shards",
+            "Shards that clients cannot reach. The dashboard Services has the causes.",
+            (from_leader("meshkit_shards_unserved"), "unserved"),
             thresholds=RED_FROM_ONE,
         ),
         stat("Rebalancer", "State of the rebalancer.", (STATE, "state"), states=STATES, empty="No active leader"),

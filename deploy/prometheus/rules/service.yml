@@ -3,16 +3,45 @@ groups:
   - name: meshkit-service
     rules:
       - alert: MeshKitShardsUnserved
-        expr: max by (job) (meshkit_shards_unserved) > 0
+        # The second line is for leaders up to 0.3.0, whose findings name no service.
+        expr: >-
+          max by (job, service, namespace) (meshkit_finding{name="SHARDS_UNSERVED"})
+          or on (job) max by (job) (meshkit_shards_unserved) > 0
+        for: 15s
+        labels:
+          severity: critical
+        annotations:
+          summary: Clients cannot reach keys of a service.
+          description: Run `mesh status` to see the cause and one of the shards.
+          runbook: docs/runbooks/read-the-status.md#meshkitshardsunserved
+      - alert: MeshKitRequestsFail
+        expr: max by (job, service, namespace) (max_over_time(meshkit_finding{name="REQUESTS_FAILING"}[30s]))
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: At least 5 % of a service's requests fail.
+          description: Run `mesh services get {{ $labels.service }}` to see the worst peer.
+          runbook: docs/runbooks/service-alerts.md#meshkitrequestsfail
+      - alert: MeshKitMostRequestsFail
+        expr: max by (job, service, namespace) (meshkit_finding{name="REQUESTS_FAILING", severity="critical"})
         for: 30s
         labels:
           severity: critical
         annotations:
-          summary: Shards have had no serving owner for longer than a normal move or recovery.
-          description: Run `mesh status` to see the cause and one of the shards.
-          runbook: docs/runbooks/read-the-status.md#meshkitshardsunserved
+          summary: At least half of a service's requests fail.
+          description: Run `mesh services get {{ $labels.service }}` to see the worst peer.
+          runbook: docs/runbooks/service-alerts.md#meshkitmostrequestsfail
+      - alert: MeshKitRecentOutage
+        expr: max by (job, service, namespace) (max_over_time(meshkit_finding{name="RECENT_OUTAGE"}[30s]))
+        labels:
+          severity: info
+        annotations:
+          summary: Keys of a service were unserved for at least 10 seconds, and are served again.
+          description: Run `mesh why {{ $labels.namespace }} KEY` to see the interval and its cause.
+          runbook: docs/runbooks/service-alerts.md#meshkitrecentoutage
       - alert: MeshKitRolledBack
-        expr: max by (job) (meshkit_finding{name="ROLLED_BACK"})
+        expr: max by (job, service, namespace) (meshkit_finding{name="ROLLED_BACK"})
         labels:
           severity: critical
         annotations:
@@ -20,7 +49,7 @@ groups:
           description: Restart no peer. Run `mesh status`, and find out if the nodes' disks were restored from snapshots.
           runbook: docs/runbooks/read-the-status.md#meshkitrolledback
       - alert: MeshKitMassSilence
-        expr: max by (job) (meshkit_finding{name="MASS_SILENCE"})
+        expr: max by (job, service, namespace) (meshkit_finding{name="MASS_SILENCE"})
         for: 30s
         labels:
           severity: critical
@@ -29,7 +58,7 @@ groups:
           description: Run `mesh presence list`, and find what the silent peers have in common.
           runbook: docs/runbooks/read-the-status.md#meshkitmasssilence
       - alert: MeshKitServiceFails
-        expr: max by (job, name) (max_over_time(meshkit_finding{name=~"SHARDS_FAILING|CRASH_LOOP|ENDPOINT_SHARED"}[30s]))
+        expr: max by (job, service, namespace, name) (max_over_time(meshkit_finding{name=~"SHARDS_FAILING|CRASH_LOOP|ENDPOINT_SHARED"}[30s]))
         for: 1m
         labels:
           severity: warning
@@ -38,7 +67,7 @@ groups:
           description: Run `mesh status` to see the shards, the peers and the service's error.
           runbook: docs/runbooks/read-the-status.md#meshkitservicefails
       - alert: MeshKitShardsUnconfirmed
-        expr: max by (job) (meshkit_finding{name="SHARDS_UNCONFIRMED"})
+        expr: max by (job, service, namespace) (meshkit_finding{name="SHARDS_UNCONFIRMED"})
         for: 10m
         labels:
           severity: warning
@@ -47,7 +76,7 @@ groups:
           description: Run `mesh presence list`, and start or drain the peers whose health is unknown.
           runbook: docs/runbooks/read-the-status.md#meshkitshardsunconfirmed
       - alert: MeshKitZonesCrowded
-        expr: max by (job) (meshkit_finding{name="ZONES_CROWDED"})
+        expr: max by (job, service, namespace) (meshkit_finding{name="ZONES_CROWDED"})
         for: 10m
         labels:
           severity: warning

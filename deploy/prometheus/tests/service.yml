@@ -2,7 +2,7 @@ rule_files:
   - ../rules/service.yml
 evaluation_interval: 15s
 tests:
-  - name: unserved shards fire across a change of leader, and a short outage does not
+  - name: unserved shards of 0.3.0 fire across a change of leader, and a short outage does not
     interval: 15s
     input_series:
       - series: 'meshkit_shards_unserved{job="mesh", node_cluster="us", instance="a1"}'
@@ -14,7 +14,7 @@ tests:
         eval_time: 30s
         exp_samples: []
       - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
-        eval_time: 75s
+        eval_time: 1m
         exp_samples: []
       - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
         eval_time: 90s
@@ -26,7 +26,7 @@ tests:
   - name: mass silence fires after 30 seconds
     interval: 15s
     input_series:
-      - series: 'meshkit_finding{job="mesh", node_cluster="us", instance="a1", name="MASS_SILENCE", severity="critical"}'
+      - series: 'meshkit_finding{job="mesh", node_cluster="us", instance="a1", service="orders", name="MASS_SILENCE", severity="critical"}'
         values: _ 1x3 stale
     promql_expr_test:
       - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
@@ -34,7 +34,7 @@ tests:
         exp_samples: []
       - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
         eval_time: 45s
-        exp_samples: [{labels: '{alertname="MeshKitMassSilence", job="mesh"}', value: 1}]
+        exp_samples: [{labels: '{alertname="MeshKitMassSilence", job="mesh", service="orders"}', value: 1}]
       - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
         eval_time: 90s
         exp_samples: []
@@ -42,12 +42,12 @@ tests:
   - name: a rollback fires at once
     interval: 15s
     input_series:
-      - series: 'meshkit_finding{job="mesh", node_cluster="us", instance="a1", name="ROLLED_BACK", severity="critical"}'
+      - series: 'meshkit_finding{job="mesh", node_cluster="us", instance="a1", service="orders", name="ROLLED_BACK", severity="critical"}'
         values: 1 1 stale
     promql_expr_test:
       - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
         eval_time: 15s
-        exp_samples: [{labels: '{alertname="MeshKitRolledBack", job="mesh"}', value: 1}]
+        exp_samples: [{labels: '{alertname="MeshKitRolledBack", job="mesh", service="orders"}', value: 1}]
       - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
         eval_time: 1m
         exp_samples: []
@@ -55,7 +55,7 @@ tests:
   - name: a failing shard fires after a minute, across a gap between two attempts
     interval: 15s
     input_series:
-      - series: 'meshkit_finding{job="mesh", node_cluster="us", instance="a1", name="SHARDS_FAILING", severity="critical"}'
+      - series: 'meshkit_finding{job="mesh", node_cluster="us", instance="a1", service="orders", name="SHARDS_FAILING", severity="critical"}'
         values: 1 1 stale 1 1 1 stale
     promql_expr_test:
       - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
@@ -63,7 +63,7 @@ tests:
         exp_samples: []
       - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
         eval_time: 1m
-        exp_samples: [{labels: '{alertname="MeshKitServiceFails", job="mesh", name="SHARDS_FAILING"}', value: 1}]
+        exp_samples: [{labels: '{alertname="MeshKitServiceFails", job="mesh", service="orders", name="SHARDS_FAILING"}', value: 1}]
       - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
         eval_time: 3m
         exp_samples: []
@@ -71,7 +71,7 @@ tests:
   - name: crowded zones fire after 10 minutes
     interval: 15s
     input_series:
-      - series: 'meshkit_finding{job="mesh", node_cluster="us", instance="a1", name="ZONES_CROWDED", severity="warning"}'
+      - series: 'meshkit_finding{job="mesh", node_cluster="us", instance="a1", service="orders", name="ZONES_CROWDED", severity="warning"}'
         values: 1x44 stale
     promql_expr_test:
       - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
@@ -79,12 +79,12 @@ tests:
         exp_samples: []
       - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
         eval_time: 10m
-        exp_samples: [{labels: '{alertname="MeshKitZonesCrowded", job="mesh"}', value: 1}]
+        exp_samples: [{labels: '{alertname="MeshKitZonesCrowded", job="mesh", service="orders"}', value: 1}]
 
   - name: shards of peers without heartbeats fire after 10 minutes
     interval: 15s
     input_series:
-      - series: 'meshkit_finding{job="mesh", node_cluster="us", instance="a1", name="SHARDS_UNCONFIRMED", severity="warning"}'
+      - series: 'meshkit_finding{job="mesh", node_cluster="us", instance="a1", service="orders", name="SHARDS_UNCONFIRMED", severity="warning"}'
         values: 1x44 stale
     promql_expr_test:
       - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
@@ -92,7 +92,7 @@ tests:
         exp_samples: []
       - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
         eval_time: 10m
-        exp_samples: [{labels: '{alertname="MeshKitShardsUnconfirmed", job="mesh"}', value: 1}]
+        exp_samples: [{labels: '{alertname="MeshKitShardsUnconfirmed", job="mesh", service="orders"}', value: 1}]
       - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
         eval_time: 12m
         exp_samples: []
@@ -127,4 +127,89 @@ tests:
         exp_samples: [{labels: '{alertname="MeshKitFailoversRunOut", job="mesh"}', value: 1}]
       - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
         eval_time: 7m
+        exp_samples: []
+
+  - name: each namespace has one alert for unserved shards, across a change of leader
+    interval: 15s
+    input_series:
+      - series: 'meshkit_finding{job="mesh", instance="a1", name="SHARDS_UNSERVED", severity="critical", service="orders", namespace="eu"}'
+        values: 1 1 stale
+      - series: 'meshkit_finding{job="mesh", instance="a2", name="SHARDS_UNSERVED", severity="critical", service="orders", namespace="eu"}'
+        values: _ _ 1 1 stale
+      - series: 'meshkit_finding{job="mesh", instance="a2", name="SHARDS_UNSERVED", severity="critical", service="carts", namespace="carts"}'
+        values: _ _ 1 1 stale
+      - series: 'meshkit_shards_unserved{job="mesh", instance="a2"}'
+        values: _ _ 9 9 0
+    promql_expr_test:
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 0s
+        exp_samples: []
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 15s
+        exp_samples:
+          - {labels: '{alertname="MeshKitShardsUnserved", job="mesh", service="orders", namespace="eu"}', value: 1}
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 30s
+        exp_samples:
+          - {labels: '{alertname="MeshKitShardsUnserved", job="mesh", service="orders", namespace="eu"}', value: 1}
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples:
+          - {labels: '{alertname="MeshKitShardsUnserved", job="mesh", service="orders", namespace="eu"}', value: 1}
+          - {labels: '{alertname="MeshKitShardsUnserved", job="mesh", service="carts", namespace="carts"}', value: 1}
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 1m
+        exp_samples: []
+
+  - name: a stopped service and short interruptions fire nothing
+    interval: 15s
+    input_series:
+      - series: 'meshkit_finding{job="mesh", instance="a1", name="SERVICE_STOPPED", severity="notice", service="orders", namespace="eu"}'
+        values: 1x60
+      - series: 'meshkit_finding{job="mesh", instance="a1", name="SHARDS_INTERRUPTED", severity="warning", service="carts", namespace="carts"}'
+        values: 1x60
+    promql_expr_test:
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples: []
+
+  - name: failing requests warn across a gap, and are critical from one half
+    interval: 15s
+    input_series:
+      - series: 'meshkit_finding{job="mesh", instance="a1", name="REQUESTS_FAILING", severity="warning", service="orders"}'
+        values: 1 1 stale 1 1 stale
+      - series: 'meshkit_finding{job="mesh", instance="a1", name="REQUESTS_FAILING", severity="critical", service="orders"}'
+        values: _x5 1 1 1 stale
+    promql_expr_test:
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 45s
+        exp_samples: []
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 90s
+        exp_samples:
+          - {labels: '{alertname="MeshKitRequestsFail", job="mesh", service="orders"}', value: 1}
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 105s
+        exp_samples:
+          - {labels: '{alertname="MeshKitRequestsFail", job="mesh", service="orders"}', value: 1}
+          - {labels: '{alertname="MeshKitMostRequestsFail", job="mesh", service="orders"}', value: 1}
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 3m
+        exp_samples: []
+
+  - name: an outage that has ended is reported at once
+    interval: 15s
+    input_series:
+      - series: 'meshkit_finding{job="mesh", instance="a1", name="RECENT_OUTAGE", severity="notice", service="orders", namespace="eu"}'
+        values: _ 1 1 stale
+    promql_expr_test:
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 0s
+        exp_samples: []
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 15s
+        exp_samples:
+          - {labels: '{alertname="MeshKitRecentOutage", job="mesh", service="orders", namespace="eu"}', value: 1}
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 2m
         exp_samples: []

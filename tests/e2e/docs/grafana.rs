@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::promtool::promtool;
 
-/// Returns each query's panel title and expression, with all clusters and nodes of the mesh `prod` selected.
+/// Returns each query's panel title and expression, with all parts of the mesh `prod` selected.
 fn queries() -> Vec<(String, String)> {
     let mut queries = Vec::new();
     for entry in fs::read_dir(root().join("deploy/grafana/dashboards")).unwrap() {
@@ -15,6 +15,7 @@ fn queries() -> Vec<(String, String)> {
         let text = text
             .replace("$mesh", "prod")
             .replace("$cluster", ".*")
+            .replace("$service", ".*")
             .replace("$node", ".*");
         let text = text.replace("$__rate_interval", "2m").replace("$__range", "1h");
         let dashboard: Value = serde_json::from_str(&text).unwrap();
