@@ -2,6 +2,7 @@
 
 import json
 import os
+import signal
 import socket
 from contextlib import ExitStack, closing
 from pathlib import Path
@@ -130,6 +131,17 @@ def test_wrong_advertised_address_is_named(service: Service, target: str) -> Non
         wait_for_line(other, "request abandoned", 'stage="connect"', owner.name)
     else:
         assert 0 < other.log.read_text().count("request failed") < count_failures(other)["unreachable"]
+
+
+def test_timeout_at_a_frozen_agent_reaches_the_mesh(service: Service) -> None:
+    owner, other = service.pair()
+    request(other.port, "/echo/k").json()
+    owner.process.send_signal(signal.SIGSTOP)
+    with socket.create_connection((HOST, other.port), 1.5) as client:
+        client.sendall(b"GET /echo/k HTTP/1.1\r\n\r\n")
+        with pytest.raises(TimeoutError):
+            client.recv(1)
+    wait_for(lambda: describe(service).traffic.errors_per_second > 0)
 
 
 def test_request_that_blocks_a_move_is_named_without_its_key(service: Service) -> None:

@@ -44,7 +44,7 @@ use crate::{
 };
 
 /// A client that leaves sooner has changed its mind, and has not timed out.
-const PATIENCE_MIN: Duration = Duration::from_millis(500);
+pub(crate) const PATIENCE_MIN: Duration = Duration::from_millis(500);
 const PATH_CHARS_MAX: usize = 512;
 
 pub(crate) struct Reporter {

@@ -23,7 +23,7 @@ use crate::{
         reply::{self, Piece},
         websocket,
     },
-    report::{Cause, Record, Stage},
+    report::{Cause, PATIENCE_MIN, Record, Stage},
 };
 
 /// The time for which a read waits for a peer that is no longer a reader of its key.
@@ -44,13 +44,21 @@ fn endpoint_of(route: &Route) -> &str {
 }
 
 /// A request that waits for a peer. If it is dropped, that peer may be slow or unreachable.
-struct Delivery<'a>(&'a Relay, &'a Route, Version);
+struct Delivery<'a> {
+    relay: &'a Relay,
+    to: &'a Route,
+    version: Version,
+    record: &'a mut Record,
+    is_broken: bool,
+}
 
 impl Drop for Delivery<'_> {
     fn drop(&mut self) {
-        let Self(relay, to, version) = *self;
-        if let Some(serving) = relay.reporter.serving() {
-            relay.peers.investigate(to.peer(), endpoint_of(to), version, serving);
+        if let Some(serving) = self.relay.reporter.serving() {
+            let (peers, to, record) = (&self.relay.peers, self.to, &*self.record);
+            let has_timed_out =
+                !self.is_broken && record.stage == Stage::Peer && record.began.elapsed() >= PATIENCE_MIN;
+            peers.investigate(to.peer(), endpoint_of(to), self.version, serving, has_timed_out);
         }
     }
 }
@@ -59,9 +67,16 @@ impl Relay {
     /// Sends a request to a peer, and tells the mesh whether that can be reached.
     pub(super) async fn forward(&self, call: &mut Call, record: &mut Record, key: &[u8], to: &Route) -> Outcome {
         (record.stage, record.shard, record.route) = (Stage::Connect, Some(to.shard()), Some(to.clone()));
-        let delivery = Delivery(self, to, call.shape.version());
-        let outcome = self.deliver(call, record, key, to).await;
-        if !matches!(outcome, Err(Failure::Broken(_))) {
+        let mut delivery = Delivery {
+            relay: self,
+            to,
+            version: call.shape.version(),
+            record,
+            is_broken: false,
+        };
+        let outcome = self.deliver(call, delivery.record, key, to).await;
+        delivery.is_broken = matches!(outcome, Err(Failure::Broken(_)));
+        if !delivery.is_broken {
             std::mem::forget(delivery);
         }
         if let Some(serving) = self.reporter.serving() {

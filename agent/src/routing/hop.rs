@@ -1,10 +1,6 @@
 //! The headers of a request between two peers, and the probe that tells which of them a peer reads.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    sync::Arc,
-    time::Duration,
-};
+use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use api_client::{Route, peer::Serving};
 use futures::future::{BoxFuture, FutureExt as _, Shared, ready};
@@ -60,8 +56,8 @@ pub(super) struct Peers {
     namespace: [HeaderValue; 2],
     /// The latest probe of each endpoint.
     probes: Mutex<BTreeMap<String, Probe>>,
-    /// The endpoints that [`Peers::investigate`] has probed in the last second.
-    suspects: Mutex<BTreeSet<String>>,
+    /// The endpoints that [`Peers::investigate`] probes now, and the requests that have timed out there.
+    suspects: Mutex<BTreeMap<String, u64>>,
 }
 
 /// A request that another peer has sent.
@@ -206,23 +202,34 @@ impl Peers {
     }
 
     /// Tells the mesh if a peer that has left a request unanswered cannot be reached. No request waits for this probe.
-    pub fn investigate(self: &Arc<Self>, peer: &str, endpoint: &str, version: Version, serving: &Serving) {
+    /// Such a peer counts no request, so one that `has_timed_out` then counts here.
+    pub fn investigate(
+        self: &Arc<Self>,
+        peer: &str,
+        endpoint: &str,
+        version: Version,
+        serving: &Serving,
+        has_timed_out: bool,
+    ) {
         let Ok(runtime) = Handle::try_current() else { return };
-        if !self.suspects.lock().insert(endpoint.to_owned()) {
+        let mut suspects = self.suspects.lock();
+        if let Some(timeouts) = suspects.get_mut(endpoint) {
+            *timeouts += u64::from(has_timed_out);
             return;
         }
+        suspects.insert(endpoint.to_owned(), u64::from(has_timed_out));
+        drop(suspects);
         let (this, serving) = (Arc::clone(self), serving.clone());
         let (peer, endpoint) = (peer.to_owned(), endpoint.to_owned());
         runtime.spawn(async move {
             let pause = sleep(PROBE_EVERY);
-            if let Err(why) = ask(Arc::clone(&this.client), endpoint.clone(), version)
-                .await
+            let result = ask(Arc::clone(&this.client), endpoint.clone(), version).await;
+            let form = result
                 .into_form(&endpoint)
-            {
-                serving.report_unreachable(&peer, &why);
-            }
+                .inspect_err(|why| serving.report_unreachable(&peer, why));
             pause.await;
-            this.suspects.lock().remove(&endpoint);
+            let timeouts = this.suspects.lock().remove(&endpoint).filter(|_| form.is_err());
+            (0..timeouts.unwrap_or(0)).for_each(|_| serving.count_undelivered());
         });
     }
 
