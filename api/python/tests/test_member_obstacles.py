@@ -116,3 +116,19 @@ async def test_peer_that_ends_with_an_error_does_not_leave_cleanly(wire: FakeWir
     wire.put(owned(8))
     await sleep(5)
     assert wire.has_failed
+
+
+@virtual
+async def test_one_slow_success_does_not_hide_that_two_keys_time_out(wire: FakeWire) -> None:
+    wire.put(owned(0), owned(1))
+    async with await join() as member:
+        slow = begin(member, 0, 1)
+        await sleep(5)
+        answer(slow, False)
+        for _ in range(10):
+            requests = begin(member, 0, 1) + begin(member, 1, 1)
+            await sleep(1)
+            for work in requests:
+                work.end()
+        await sleep(2)
+        assert reported(wire).startswith("FAILING [] for") and wire.heartbeats[-1].requests.failed == 15

@@ -24,8 +24,8 @@ const STREAK_GAP_MAX: Duration = Duration::from_secs(10);
 /// Failed requests are an obstacle only if they span this time and this many keys.
 const FAILING_SPAN_MIN: Duration = Duration::from_secs(2);
 const FAILING_KEYS_MIN: usize = 3;
-/// One shard of many has a shorter streak by chance.
-const SHARD_FAILURES_MIN: u64 = 10;
+/// One shard of many, or two keys, have a shorter streak by chance.
+const LONG_STREAK: u64 = 10;
 
 /// The thing that an obstacle affects.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -153,8 +153,10 @@ impl Obstacles {
                 .keys
                 .extend((streak.keys.len() < FAILING_KEYS_MIN).then_some(key));
             streak.shards.extend((streak.shards.len() < 2).then(|| shard.clone()));
-            let is_broad = streak.shards.len() > 1 || (subject.is_partial() && streak.failures >= SHARD_FAILURES_MIN);
-            if is_broad && streak.keys.len() == FAILING_KEYS_MIN && now >= streak.first + FAILING_SPAN_MIN {
+            let is_long = streak.failures >= LONG_STREAK;
+            let is_broad = streak.shards.len() > 1 || (subject.is_partial() && is_long);
+            let keys_min = FAILING_KEYS_MIN - usize::from(is_long);
+            if is_broad && streak.keys.len() >= keys_min && now >= streak.first + FAILING_SPAN_MIN {
                 let since = streak.since;
                 // An obstacle of all shards needs none for each.
                 return self.begin(subject, since, detail);

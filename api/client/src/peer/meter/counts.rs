@@ -9,6 +9,9 @@ const LATENCY_PERIOD: Duration = Duration::from_secs(4);
 const SLOWEST_PERIOD: Duration = Duration::from_secs(60);
 /// A client that leaves sooner has not timed out.
 const TIMEOUT_MIN: Duration = Duration::from_millis(500);
+/// A slow success excuses only a few clients that leave, so that one slow route hides no outage.
+const EXCUSES_PER_SUCCESS: u64 = 5;
+const EXCUSES_MAX: u64 = 100;
 
 /// A value of the current period, and of the one before.
 #[derive(Default)]
@@ -33,6 +36,7 @@ pub(in crate::peer) struct Counts {
     /// The number of requests by latency in microseconds, rounded up to four significant bits.
     latencies: Window<BTreeMap<u64, u64>>,
     slowest_success: Window<Duration>,
+    excuses: u64,
 }
 
 impl Counts {
@@ -43,15 +47,21 @@ impl Counts {
         let micros = latency.as_micros().clamp(8, 1 << 31) as u64;
         let rounded = micros.next_multiple_of(1 << (micros.ilog2() - 3));
         *self.latencies.current.entry(rounded).or_default() += 1;
-        if !has_failed {
+        if !has_failed && latency > TIMEOUT_MIN {
+            self.excuses = EXCUSES_MAX.min(self.excuses + EXCUSES_PER_SUCCESS);
             self.slowest_success.current = self.slowest_success.current.max(latency);
         }
     }
 
     /// Returns true if a client that left after this wait has timed out. If successes take as long, it has left a long poll.
-    pub fn is_timeout(&self, waited: Duration) -> bool {
+    pub fn is_timeout(&mut self, waited: Duration) -> bool {
+        if waited <= TIMEOUT_MIN {
+            return false;
+        }
         let slowest = &self.slowest_success;
-        waited > TIMEOUT_MIN.max(slowest.previous).max(slowest.current)
+        let is_excused = self.excuses > 0 && waited <= slowest.previous.max(slowest.current);
+        self.excuses -= u64::from(is_excused);
+        !is_excused
     }
 
     pub fn report(&mut self, now: Instant) -> Option<RequestCounts> {

@@ -42,7 +42,7 @@ impl Work {
 
     /// Records that the client has given up before the response.
     ///
-    /// That is a failure if it waited for over 0.5 s, and for longer than any recent success took. A stream's end is none.
+    /// That is a failure if it waited for over 0.5 s, unless it looks like a cancelled long poll. A stream's end is none.
     pub fn abandoned(&mut self) {
         self.end_wait(Ending::Abandoned);
     }

@@ -143,6 +143,21 @@ async fn bad_key_long_polls_quiet_streams_and_broken_uploads_are_no_obstacle() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn one_slow_success_does_not_hide_that_two_keys_time_out() {
+    let (mesh, member) = owner().await;
+    let slow = begin(&member, 0, 1);
+    sleep(s(5)).await;
+    answer(slow, false);
+    for _ in 0..10 {
+        let _abandoned = [begin(&member, 0, 1), begin(&member, 1, 1)];
+        sleep(s(1)).await;
+    }
+    sleep(s(2)).await;
+    assert_eq!(counts(&mesh).failed, 15);
+    assert!(reported(&mesh).starts_with("Failing [] for"), "{}", reported(&mesh));
+}
+
+#[tokio::test(start_paused = true)]
 async fn unreachable_peers_are_bounded_and_end_without_a_further_attempt() {
     let (mesh, member) = owner().await;
     let serving = member.serving();

@@ -11,11 +11,14 @@ _SLOWEST_PERIOD_S = 60
 _LATENCY_MAX_US = 1 << 31
 TIMEOUT_MIN_S = 0.5
 """A client that leaves sooner has not timed out."""
+_EXCUSES_PER_SUCCESS = 5
+"""A slow success excuses only a few clients that leave, so that one slow route hides no outage."""
+_EXCUSES_MAX = 100
 
 
 class Counts:
     def __init__(self, now: float) -> None:
-        self._ended = self._failed = 0
+        self._ended = self._failed = self._excuses = 0
         # The number of requests by latency in microseconds, rounded up to four significant bits.
         self._latencies, self._earlier_latencies = Counter[int](), Counter[int]()
         # The longest latency of a success.
@@ -29,12 +32,16 @@ class Counts:
         if latency is not None:
             micros = max(int(latency * 1e6), 8)
             self._latencies[micros + -micros % (1 << micros.bit_length() - 4)] += 1
-            if latency > self._slowest and not failed:
-                self._slowest = latency
+            if latency > TIMEOUT_MIN_S and not failed:
+                self._slowest = max(self._slowest, latency)
+                self._excuses = min(self._excuses + _EXCUSES_PER_SUCCESS, _EXCUSES_MAX)
 
     def is_timeout(self, waited: float) -> bool:
         """Returns true if a client that left after this wait has timed out. If successes take as long, it has left a long poll."""
-        return waited > max(TIMEOUT_MIN_S, self._slowest, self._earlier_slowest)
+        if self._excuses and TIMEOUT_MIN_S < waited <= max(self._slowest, self._earlier_slowest):
+            self._excuses -= 1
+            return False
+        return waited > TIMEOUT_MIN_S
 
     def report(self, now: float) -> v1.RequestCounts | None:
         if now >= self._latencies_since + _LATENCY_PERIOD_S:

@@ -24,8 +24,8 @@ _STREAK_GAP_MAX_S = 10
 # Failed requests are an obstacle only if they span this time and this many keys.
 _FAILING_SPAN_MIN_S = 2
 _FAILING_KEYS_MIN = 3
-# One shard of many has a shorter streak by chance.
-_SHARD_FAILURES_MIN = 10
+# One shard of many, or two keys, have a shorter streak by chance.
+_LONG_STREAK = 10
 
 
 class Subject(NamedTuple):
@@ -110,8 +110,10 @@ class Obstacles:
                 streak.keys.add(key)
             if len(streak.shards) < 2:
                 streak.shards.add(shard)
-            is_broad = len(streak.shards) > 1 or (subject.is_partial and streak.failures >= _SHARD_FAILURES_MIN)
-            if is_broad and len(streak.keys) == _FAILING_KEYS_MIN and streak.last >= streak.first + _FAILING_SPAN_MIN_S:
+            is_long = streak.failures >= _LONG_STREAK
+            is_broad = len(streak.shards) > 1 or (subject.is_partial and is_long)
+            keys_min = _FAILING_KEYS_MIN - is_long
+            if is_broad and len(streak.keys) >= keys_min and streak.last >= streak.first + _FAILING_SPAN_MIN_S:
                 if subject not in self._open:
                     self.begin(subject, detail, streak.since)
                 # An obstacle of all shards needs none for each.

@@ -72,7 +72,7 @@ class Work:
     def abandoned(self) -> None:
         """Records that the client has given up before the response.
 
-        That is a failure if it waited for over 0.5 s, and for longer than any recent success took. A stream's end is none.
+        That is a failure if it waited for over 0.5 s, unless it looks like a cancelled long poll. A stream's end is none.
         """
         self._end_wait(None, is_abandoned=True)
 
