@@ -17,7 +17,7 @@ use serde_json::json;
 
 use crate::services::{
     agents::{Service, try_send},
-    overview::Reporter,
+    reporter::Reporter,
 };
 
 /// Scrapes the leader, once it has a sample of this metric.

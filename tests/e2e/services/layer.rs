@@ -1,14 +1,12 @@
 //! The Rust SDK's tower layer in axum servers.
 
+mod hand_over;
 mod streams;
 
 use std::{
     collections::BTreeMap,
-    io::{Read as _, Write as _},
-    sync::{
-        Arc, Mutex,
-        atomic::{AtomicBool, Ordering},
-    },
+    io,
+    sync::{Arc, Mutex},
     thread,
     time::Duration,
 };
@@ -17,15 +15,17 @@ use axum::{
     Extension,
     body::Body,
     extract::{Path, State},
-    routing::post,
+    routing::{any, post},
 };
+use bytes::Bytes;
+use futures::{StreamExt as _, stream};
 use harness::{
     Mesh, SOON,
     api::clients::{client, wait},
     presets::mesh_of_one,
     wait_until,
 };
-use http::{HeaderMap, Request};
+use http::{HeaderMap, Request, StatusCode, request};
 use hyper_util::{client::legacy::Client, rt::TokioExecutor};
 use meshkit::{
     Claim, Peer,
@@ -35,7 +35,7 @@ use meshkit::{
 };
 use tokio::{net::TcpListener, sync::Semaphore};
 
-use super::{agents::PATIENCE, run};
+use super::run;
 
 /// The state that all servers share. It has no fencing, so two owners would lose updates.
 #[derive(Clone)]
@@ -59,10 +59,10 @@ async fn stall(State(store): State<Store>) {
 /// Responds at once, and counts in its body, 3 s after it has loaded.
 async fn count_late(State(store): State<Store>, Path(key): Path<String>) -> Body {
     let before = store.counts.lock().unwrap().get(&key).copied().unwrap_or(0);
-    Body::from_stream(futures::stream::once(async move {
+    Body::from_stream(stream::once(async move {
         tokio::time::sleep(Duration::from_secs(3)).await;
         store.counts.lock().unwrap().insert(key, before + 1);
-        std::io::Result::Ok("saved")
+        io::Result::Ok("saved")
     }))
 }
 
@@ -75,6 +75,31 @@ async fn describe_read(read: Option<Extension<ReadClaim>>, claim: Option<Extensi
     let is_reader = read.map(|read| read.is_reader);
     assert_eq!(claim.is_none(), is_reader == Some(true));
     format!("{is_reader:?}")
+}
+
+static CHUNK: [u8; 100_000] = [b'x'; 100_000];
+
+fn chunk() -> io::Result<Bytes> {
+    Ok(Bytes::from_static(&CHUNK))
+}
+
+fn stream_routes() -> axum::Router {
+    let events = || async {
+        let events = stream::iter([io::Result::Ok("data: 1\n\n")]).chain(stream::pending());
+        ([("content-type", "text/event-stream")], Body::from_stream(events))
+    };
+    let download = || async { Body::from_stream(stream::repeat_with(chunk).take(1_000)) };
+    let describe = |head: request::Parts, body: Bytes| async move {
+        let host = head.headers.get("host").map(|host| host.to_str().unwrap());
+        let host = host.or(head.uri.authority().map(|authority| authority.as_str()));
+        format!("{} {}", host.unwrap(), body.len())
+    };
+    axum::Router::new()
+        .route("/events/{key}", any(events))
+        .route("/download/{key}", any(download))
+        .route("/fail/{key}", any(|| async { StatusCode::INTERNAL_SERVER_ERROR }))
+        .route("/describe/{key}", any(describe))
+        .route("/describe", any(describe))
 }
 
 struct LayeredService {
@@ -127,7 +152,7 @@ impl LayeredService {
             .route("/read/{key}", post(describe_read))
             .route("/write/{key}", post(describe_read))
             .with_state(self.store.clone())
-            .merge(streams::routes())
+            .merge(stream_routes())
             .layer(layer.clone());
         wait(async { drop(tokio::spawn(axum::serve(listener, app).into_future())) });
         Server { address, layer }
@@ -163,134 +188,4 @@ fn send(address: &str, path: &str) -> (u16, String) {
         let body = axum::body::to_bytes(Body::new(response.into_body()), 1_000).await;
         (status, String::from_utf8(body.unwrap().into()).unwrap())
     })
-}
-
-#[test]
-fn layer_logs_requests_and_counts_keys_if_asked() {
-    let (fleet, log) = (LayeredService::new(1), tempfile::NamedTempFile::new().unwrap());
-    let server = fleet.start_with(SOON, |options| {
-        (options.access_log, options.counts_keys) = (Some(log.path().to_owned()), true);
-    });
-    assert_eq!(send(&server.address, "/echo/k").0, 200);
-    assert!(server.layer.hot_keys().unwrap().ends_with(r#" "k""#));
-    wait(server.layer.leave()).unwrap();
-    let line: serde_json::Value = serde_json::from_reader(log).unwrap();
-    assert_eq!([&line["path"], &line["outcome"]], ["/echo/{key}", "local"]);
-}
-
-#[test]
-fn a_request_at_any_server_reaches_the_owner_with_its_claim() {
-    let fleet = LayeredService::new(1);
-    let owner = fleet.start(SOON);
-    let served = send(&owner.address, "/echo/k");
-    let token = owner.layer.member().claim("k").unwrap().token;
-    assert_eq!(served, (200, format!("{token} body")));
-    let other = fleet.start(SOON);
-    assert_eq!(send(&other.address, "/echo/k"), served);
-    assert!(other.layer.metrics().contains(r#",outcome="forwarded"} 1"#));
-    assert_eq!(send(&other.address, "/echo").0, 400);
-    assert_eq!(send(&other.address, "/readyz").0, 200);
-
-    let join = Peer::join("web", "127.0.0.1:1");
-    let refusal = wait(ShardLayer::join(join, Options::key("path:0"))).err().unwrap();
-    assert!(refusal.hint().contains("count from 1"), "{refusal}");
-}
-
-#[test]
-fn only_a_read_has_a_read_claim_and_its_owner_also_has_the_token() {
-    let fleet = LayeredService::new(1);
-    let owner = fleet.start(SOON);
-    assert_eq!(send(&owner.address, "/read/k"), (200, "Some(false)".to_owned()));
-    assert_eq!(send(&owner.address, "/write/k"), (200, "None".to_owned()));
-}
-
-#[test]
-fn peer_that_had_no_request_reads_a_hot_key_without_a_token_and_gets_no_write() {
-    let fleet = LayeredService::with_flags("--readers-max 1");
-    let servers = [fleet.start(SOON), fleet.start(SOON)];
-    wait_until(PATIENCE, "a read on a reader", || {
-        let mut responses = (0..50).map(|_| send(&servers[0].address, "/read/hot"));
-        responses.any(|(status, body)| {
-            assert_eq!(status, 200, "{body}");
-            body == "Some(true)"
-        })
-    })
-    .unwrap();
-    for server in &servers {
-        assert_eq!(send(&server.address, "/write/hot"), (200, "None".to_owned()));
-    }
-}
-
-#[test]
-fn rolling_restarts_fail_no_request_and_lose_no_update() {
-    let (fleet, is_done) = (LayeredService::new(12), AtomicBool::new(false));
-    let (entry, mut last) = (fleet.start(SOON), fleet.start(SOON));
-    let client = |number: usize| {
-        let (key, mut sent) = (format!("k{number}"), 0);
-        while !is_done.load(Ordering::Relaxed) {
-            assert_eq!(send(&entry.address, &format!("/count/{key}")), (200, String::new()));
-            sent += 1;
-        }
-        (key, sent)
-    };
-    let sent = thread::scope(|scope| {
-        let clients = Vec::from_iter((0..8).map(|number| scope.spawn(move || client(number))));
-        let restarts = (0..3).try_for_each(|_| {
-            wait_until(3 * SOON, "shards", || !last.layer.member().shards().is_empty())
-                .map_err(|error| error.to_string())?;
-            let leaving = std::mem::replace(&mut last, fleet.start(SOON));
-            wait(leaving.layer.leave()).map_err(|error| error.to_string())
-        });
-        is_done.store(true, Ordering::Relaxed);
-        restarts.unwrap();
-        BTreeMap::from_iter(clients.into_iter().map(|client| client.join().unwrap()))
-    });
-    assert_eq!(*fleet.store.counts.lock().unwrap(), sent);
-}
-
-#[test]
-fn a_hand_over_waits_for_a_running_handler_and_serves_other_keys_meanwhile() {
-    let fleet = LayeredService::new(1);
-    let (owner, stalled, other) = fleet.stalled_pair(SOON);
-    thread::scope(|scope| {
-        scope.spawn(|| wait(owner.layer.leave()).unwrap());
-        wait_until(SOON, "the move", || fleet.has_waiting_move()).unwrap();
-        assert_eq!(send(&owner.address, "/readyz").0, 503);
-        assert_eq!(send(&other.address, "/echo/other").0, 200);
-        assert!(other.layer.member().shards().is_empty());
-        fleet.store.stall[1].add_permits(1);
-        assert_eq!(stalled.join().unwrap(), 200);
-    });
-    assert_eq!(send(&other.address, "/echo/k").0, 200);
-    assert!(other.layer.member().claim("k").is_some());
-}
-
-#[test]
-fn a_handler_that_outlasts_the_hand_over_is_dropped() {
-    let fleet = LayeredService::new(1);
-    let (owner, stalled, other) = fleet.stalled_pair(Duration::from_millis(200));
-    wait(owner.layer.leave()).unwrap();
-    assert_eq!(stalled.join().unwrap(), 502);
-    // A handler that still waited would take the permit.
-    fleet.store.stall[1].add_permits(1);
-    assert_eq!(fleet.store.stall[1].available_permits(), 1);
-    assert_eq!(send(&other.address, "/echo/k").0, 200);
-}
-
-#[test]
-fn a_hand_over_waits_for_the_body_of_a_response_whose_client_has_left() {
-    let fleet = LayeredService::new(1);
-    let owner = fleet.start(SOON);
-    assert_eq!(send(&owner.address, "/count/k").0, 200);
-    let other = fleet.start(SOON);
-    let mut connection = std::net::TcpStream::connect(&other.address).unwrap();
-    connection.set_read_timeout(Some(SOON)).unwrap();
-    connection
-        .write_all(b"POST /late/k HTTP/1.1\r\nHost: h\r\n\r\n")
-        .unwrap();
-    connection.read_exact(&mut [0; 12]).unwrap();
-    drop(connection);
-    wait(owner.layer.leave()).unwrap();
-    assert_eq!(send(&other.address, "/count/k").0, 200);
-    assert_eq!(fleet.store.counts.lock().unwrap()["k"], 3);
 }

@@ -12,8 +12,9 @@ mod lease_sample;
 mod leases;
 mod lost_join;
 mod nodes;
-pub(crate) mod overview;
+mod overview;
 mod peer_joins;
+pub(crate) mod reporter;
 mod router;
 pub(crate) mod serving;
 

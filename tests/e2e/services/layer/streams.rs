@@ -1,46 +1,21 @@
 //! Streams, uploads and slow clients at the layer.
 
-use std::{io, thread, time::Duration};
+use std::{thread, time::Duration};
 
-use axum::{body::Body, routing::any};
-use bytes::Bytes;
+use axum::body::Body;
 use futures::{StreamExt as _, channel::mpsc, stream};
 use harness::{
     SOON,
     api::clients::{client, wait},
     wait_until,
 };
-use http::{Request, Response, StatusCode, request};
+use http::{Request, Response, request};
 use hyper::body::Incoming;
 use hyper_util::{client::legacy::Client, rt::TokioExecutor};
 use meshkit::{layer::Options, v1};
 
-use super::{LayeredService, PATIENCE, Server, send};
-
-static CHUNK: [u8; 100_000] = [b'x'; 100_000];
-
-fn chunk() -> io::Result<Bytes> {
-    Ok(Bytes::from_static(&CHUNK))
-}
-
-pub(super) fn routes() -> axum::Router {
-    let events = || async {
-        let events = stream::iter([io::Result::Ok("data: 1\n\n")]).chain(stream::pending());
-        ([("content-type", "text/event-stream")], Body::from_stream(events))
-    };
-    let download = || async { Body::from_stream(stream::repeat_with(chunk).take(1_000)) };
-    let describe = |head: request::Parts, body: Bytes| async move {
-        let host = head.headers.get("host").map(|host| host.to_str().unwrap());
-        let host = host.or(head.uri.authority().map(|authority| authority.as_str()));
-        format!("{} {}", host.unwrap(), body.len())
-    };
-    axum::Router::new()
-        .route("/events/{key}", any(events))
-        .route("/download/{key}", any(download))
-        .route("/fail/{key}", any(|| async { StatusCode::INTERNAL_SERVER_ERROR }))
-        .route("/describe/{key}", any(describe))
-        .route("/describe", any(describe))
-}
+use super::{LayeredService, Server, chunk, send};
+use crate::services::agents::PATIENCE;
 
 /// Returns the owner of all shards, and another server.
 fn pair(fleet: &LayeredService, configure: fn(&mut Options)) -> (Server, Server) {
