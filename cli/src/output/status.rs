@@ -87,9 +87,10 @@ pub fn render(
     display: DisplayOptions,
 ) -> String {
     let has_notices = status.findings.iter().any(|found| found.severity == "notice");
-    let suffix = match (status.alarms.is_empty(), warnings.is_empty() && !has_notices) {
+    let suffix = match (status.alarms.is_empty(), warnings.is_empty()) {
         (false, _) => ", with alarms",
         (true, false) => ", with warnings",
+        (true, true) if has_notices => ", with notices",
         (true, true) => "",
     };
     let problems = match summarize(status.findings.iter().filter(|found| found.severity != "notice")) {

@@ -18,7 +18,12 @@ use super::{
 };
 
 /// Lays out a timeline. Both lists start with their latest entry.
-pub fn timeline(key: &str, timeline: &KeyTimeline, display: DisplayOptions) -> String {
+pub fn timeline(key: &str, timeline: &KeyTimeline, mut display: DisplayOptions) -> String {
+    // This machine read its clock before the node did, and may be behind.
+    let to = timeline
+        .to
+        .and_then(|to| jiff::Timestamp::new(to.seconds, to.nanos).ok());
+    display.now = display.now.max(to.unwrap_or(display.now));
     let mut text = table::fields(&summary(key, timeline, display), display);
     if !timeline.outages.is_empty() {
         text += "\nOutages, latest first:\n";
