@@ -158,24 +158,22 @@ impl<'a> Facts<'a> {
 
     fn of_entry(&self, entry: &Observation, owner: &Peer) -> Option<Outage> {
         let needs_lease = match (&owner.joined, self.namespace.ownership) {
-            (None, _) if owner.health == Health::Unknown => false,
+            (None, _) if owner.health == Health::Unknown => return None,
             (_, Ownership::Exclusive) => true,
             // Only its first lease is needed.
             (joined, Ownership::Affinity) => joined.as_ref().is_some_and(|one| one.at.wall_ms >= entry.since_ms),
         };
-        let applies = match entry.cause {
-            Cause::Draining | Cause::ServiceStopped => false,
-            Cause::RolledBack | Cause::LeasesPaused | Cause::ControlPlaneDown | Cause::LeaseExpired => needs_lease,
-            _ => true,
+        let is_certain = match entry.cause {
+            Cause::Draining | Cause::ServiceStopped => return None,
+            Cause::ControlPlaneDown | Cause::LeaseExpired if !needs_lease => return None,
+            // The lost history may have given the shard to another peer, and no shard starts without a lease.
+            Cause::RolledBack | Cause::LeasesPaused => needs_lease,
+            _ => entry.is_certain,
         };
         // A peer may have got the shard after its trouble began.
         let owned_ms = entry.owner.as_ref().map_or(0, |_| self.shard.meta.changed_wall_ms);
-        let state = if entry.is_certain {
-            State::Unserved
-        } else {
-            State::Uncertain
-        };
-        applies.then(|| Outage {
+        let state = if is_certain { State::Unserved } else { State::Uncertain };
+        Some(Outage {
             note: entry.note.clone(),
             ..self.found(state, entry.cause, entry.since_ms.max(owned_ms))
         })

@@ -6,8 +6,8 @@ use super::{
     LEVEL,
     judge::Judge,
     outage::{Outage, State},
-    reported::{Entries, Reader, Resumption},
-    tracks::{Sighting, Tracks, is_relapse, remember},
+    reported::{Entries, Reader, Resumption, evidence_of},
+    tracks::{Evidence, Sighting, Tracks, is_relapse, remember},
     traffic::{Meters, Traffic},
 };
 use crate::{
@@ -18,6 +18,8 @@ use crate::{
 
 /// Two reports of one time differ by less than this, unless a clock has jumped.
 const TOLERANCE_MS: u64 = 2_000;
+/// No ordinary election takes longer.
+const ELECTION_MS: u64 = 3_000;
 /// An ended observation is kept for this time, so that it is written and its repetitions are recognised.
 const ENDED_KEPT_MS: u64 = 30_000;
 /// The most ended observations that are kept for one owner.
@@ -187,9 +189,11 @@ impl Observer {
             let expired_ms = input.expired_ms();
             self.resumption = Resumption {
                 at_ms: now.mesh_time_ms.saturating_sub(input.leaderless_ms.min(TOLERANCE_MS)),
-                unheard: (expired_ms > 0 || input.has_restarted).then(|| Observation {
-                    is_certain: expired_ms > 0,
-                    ..Observation::new(Cause::ControlPlaneDown, now.wall_ms.saturating_sub(expired_ms))
+                unheard: (expired_ms > 0 || input.has_restarted || input.leaderless_ms > ELECTION_MS).then(|| {
+                    Observation {
+                        is_certain: expired_ms > 0,
+                        ..Observation::new(Cause::ControlPlaneDown, now.wall_ms.saturating_sub(expired_ms))
+                    }
                 }),
                 until_ms: now.wall_ms + TOLERANCE_MS,
                 silent: silent.map(|peer| peer.id.clone()).collect(),
@@ -227,6 +231,11 @@ impl Observer {
         self.live.observed.retain(|id, _| self.namespaces.contains_key(id));
         for namespace in mesh.namespaces_after(None) {
             let id = &namespace.id;
+            let alive_ms = |hash| {
+                let shard = mesh.shard_at(namespace, hash)?;
+                let owner = mesh.peer(shard.owner.as_ref()?)?;
+                (owner.health == Health::Alive).then_some(owner.meta.changed_wall_ms.max(shard.meta.changed_wall_ms))
+            };
             self.namespaces.entry(id.clone()).or_insert_with(|| {
                 let stored = mesh.observations(id);
                 self.live
@@ -234,7 +243,9 @@ impl Observer {
                     .extend(stored.map(|stored| (id.clone(), Observations::clone(stored))));
                 Memory {
                     created: namespace.meta.created.revision,
-                    tracks: stored.map(|stored| Tracks::inherit(stored)).unwrap_or_default(),
+                    tracks: stored
+                        .map(|stored| Tracks::inherit(stored, alive_ms))
+                        .unwrap_or_default(),
                     ..Memory::default()
                 }
             });
@@ -344,16 +355,18 @@ impl Observer {
             if sightings.is_empty() && memory.tracks.is_empty() && memory.relapses.is_empty() {
                 continue;
             }
-            let has_answered = |hash, since_ms| {
-                let owner = mesh.shard_at(namespace, hash).and_then(|shard| shard.owner.as_ref());
-                owner.is_some_and(|owner| input.wall_ms_of(self.meters.answered_ms(owner)) > since_ms)
+            let evidence = |hash, since_ms| {
+                let shard = mesh.shard_at(namespace, hash);
+                shard.map_or(Evidence::Missing, |shard| {
+                    evidence_of(input, &self.meters, shard, since_ms)
+                })
             };
             let observed = self
                 .live
                 .observed
                 .entry(id.clone())
                 .or_insert_with(|| Observations::new(id.clone()));
-            let relapses = memory.tracks.advance(sightings, observed, has_answered, now_ms);
+            let relapses = memory.tracks.advance(sightings, observed, evidence, now_ms);
             observed
                 .entries
                 .extend(merge(mem::take(&mut memory.relapses), relapses, |_| false, now_ms));
@@ -398,7 +411,8 @@ fn is_repetition(old: &Observation, new: &Observation) -> bool {
     // A later leader would blame the control plane for any lease that expired before its time.
     let is_lease = |entry: &Observation| matches!(entry.cause, Cause::ControlPlaneDown | Cause::LeaseExpired);
     (old.cause == new.cause || (is_lease(old) && is_lease(new)))
-        && old.since_ms.abs_diff(new.since_ms) < TOLERANCE_MS
+        // A leaving peer reports no age.
+&& (old.since_ms.abs_diff(new.since_ms) < TOLERANCE_MS || new.cause == Cause::OwnerLeft)
         && old.until_ms.is_none_or(|until_ms| new.since_ms < until_ms)
         && (new.keys.is_empty() || new.keys.iter().any(|(first, last)| old.touches(*first, *last)))
 }

@@ -54,7 +54,7 @@ impl Outage {
         let age_ms = now_ms.saturating_sub(self.since_ms);
         match (self.state, self.cause) {
             (State::Stopped, _) => false,
-            (_, Cause::OwnerSilent | Cause::ControlPlaneDown) => true,
+            (_, Cause::OwnerSilent | Cause::ControlPlaneDown | Cause::LeasesPaused) => true,
             (_, Cause::NoHeartbeats) => age_ms >= grace_ms(settings),
             _ => age_ms >= NOTABLE_MS,
         }
@@ -65,8 +65,9 @@ impl Outage {
     pub fn is_overdue(&self, settings: &Settings, now_ms: u64) -> bool {
         let limit_ms = match (self.state, self.cause) {
             (_, Cause::Moving) if is_planted("alarming-move") => return true,
-            (State::Stopped, _) | (State::Uncertain, Cause::NoHeartbeats | Cause::OwnerUnreachable) => return false,
-            (State::Uncertain, _) => grace_ms(settings),
+            // A new service needs time for its first start.
+            (State::Uncertain, Cause::OwnerSilent | Cause::Moving) | (_, Cause::NoOwner) => grace_ms(settings),
+            (State::Stopped | State::Uncertain, _) => return false,
             // The owner may have served until its lease expired.
             (State::Unserved, Cause::OwnerSilent) => {
                 Terms::of(settings).expiry_ms(settings.presence_lease_ms) + REPAIR_MS
@@ -92,11 +93,12 @@ impl Outage {
             Cause::OwnerSilent if self.state == State::Uncertain => format!("{peer} is silent, but may still serve it"),
             Cause::OwnerSilent => format!("{peer} is silent"),
             Cause::ControlPlaneDown if self.state == State::Uncertain => {
-                format!("{peer} has not been heard since the control plane started")
+                format!("{peer} has not been heard since the control plane returned")
             }
             Cause::ControlPlaneDown => format!("the control plane was down, so {peer} lost its lease"),
             Cause::LeaseExpired => format!("{peer} could not renew its lease"),
             Cause::StartFailed => "its start failed".to_owned(),
+            Cause::Starting if self.state == State::Uncertain => format!("{peer} has not confirmed its start"),
             Cause::Starting => format!("{peer} is starting"),
             Cause::RequestsFail => format!("requests fail on {peer}"),
             Cause::OwnerUnreachable => format!("{peer} is unreachable"),

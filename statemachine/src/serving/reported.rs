@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use statemachine_rules::is_planted;
 
-use super::{observer::Input, traffic::Meters};
+use super::{observer::Input, tracks::Evidence, traffic::Meters};
 use crate::{
     NamespaceId, PeerId,
-    presence::{FAILURE_CHARS_MAX, HeartbeatState, Obstacle, ObstacleKind, ShardCall},
+    presence::{Condition, FAILURE_CHARS_MAX, HeartbeatState, Obstacle, ObstacleKind, ShardCall},
     record::{Cause, Health, MoveStep, Namespace, Observation, Ownership, Peer, Shard, ShardId},
 };
 
@@ -15,6 +15,8 @@ use crate::{
 const RECENT_MS: u64 = 5_000;
 /// A heartbeat this long after the first failed connection shows that the target had not just exited.
 const SURVIVED_MS: u64 = 1_000;
+/// A peer reports only obstacles that have lasted this long.
+const REPORTED_AFTER_MS: u64 = 1_000;
 
 /// The observations of each namespace.
 pub(super) type Entries = BTreeMap<NamespaceId, Vec<Observation>>;
@@ -50,6 +52,30 @@ fn quote(peer: &PeerId, words: &str) -> String {
         .chars()
         .take(FAILURE_CHARS_MAX)
         .collect()
+}
+
+/// Returns the evidence from an owner's heartbeats that it has served a shard since a time.
+pub(super) fn evidence_of(input: &Input<'_>, meters: &Meters, shard: &Shard, since_ms: u64) -> Evidence {
+    let Some((owner, heartbeat)) = shard
+        .owner
+        .as_ref()
+        .and_then(|owner| input.reports.get_key_value(owner))
+    else {
+        return Evidence::Missing;
+    };
+    let is_after = |at_ms: u64| input.wall_ms_of(heartbeat.last_ms) >= at_ms + REPORTED_AFTER_MS;
+    // A peer that reports no view sends 0.
+    let lacks_shard = (1..shard.meta.changed.revision.0).contains(&heartbeat.report.seen_revision.0);
+    match lacks_shard {
+        true if is_after(shard.meta.changed_wall_ms)
+            && input.mesh.peer(owner).is_some_and(|peer| peer.health == Health::Alive) =>
+        {
+            Evidence::Lagging
+        }
+        false if input.wall_ms_of(meters.answered_ms(owner)) > since_ms => Evidence::Success,
+        false if is_after(since_ms) => Evidence::Heartbeat,
+        _ => Evidence::Missing,
+    }
 }
 
 /// One peer's report that it cannot reach another.
@@ -101,8 +127,21 @@ impl<'a> Reader<'a> {
                 self.failed_starts.insert(&failure.id, quote(&peer.id, &failure.error));
             }
         }
+        let heard_ms = self.input.wall_ms_of(heartbeat.last_ms);
+        if report.condition == Condition::Leaving {
+            let entry = Observation {
+                owner: Some(peer.id.clone()),
+                note: "its process is still stopping".to_owned(),
+                ..Observation::new(Cause::OwnerLeft, heard_ms)
+            };
+            for namespace in mesh.owned_namespaces(&peer.id) {
+                self.entries
+                    .entry(namespace.id.clone())
+                    .or_default()
+                    .push(entry.clone());
+            }
+        }
         for obstacle in &report.obstacles {
-            let heard_ms = self.input.wall_ms_of(heartbeat.last_ms);
             let since_ms = heard_ms.saturating_sub(obstacle.age_ms);
             let entry = Observation {
                 owner: Some(peer.id.clone()),

@@ -15,8 +15,30 @@ use crate::record::{Cause, HashRange, Observation, Observations, OutageStart, Pa
 
 /// An owner that reports no trouble for this long has recovered.
 const PROBATION_MS: u64 = 5_000;
-/// Outages with a shorter gap are one.
+/// Outages with a shorter gap are one, unless the second is a move.
 const GAP_MS: u64 = 1_000;
+/// After this time without an owner, the next one must confirm its start.
+const DOUBT_AFTER_MS: u64 = 8_000;
+
+/// The evidence that an owner serves a shard that has looked served since some time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Evidence {
+    /// Its view lacks the shard's last change.
+    Lagging,
+    Missing,
+    /// It has sent a heartbeat that would have named a slow start.
+    Heartbeat,
+    /// It has reported a successful request.
+    Success,
+}
+
+/// Returns the observation that an owner has not confirmed its start.
+fn doubt(since_ms: u64) -> Observation {
+    Observation {
+        is_certain: false,
+        ..Observation::new(Cause::Starting, since_ms)
+    }
+}
 
 #[derive(Debug, Clone)]
 struct Track {
@@ -26,7 +48,7 @@ struct Track {
     served_ms: Option<u64>,
     /// The shard's epoch at the last failure of an owner's program.
     failed_epoch: Option<u64>,
-    /// The repeated failure that counts until an owner has proven itself. It has no keys.
+    /// The repeated failure or the doubt that counts until an owner has proven itself. It has no keys.
     relapse: Option<Observation>,
 }
 
@@ -72,6 +94,11 @@ impl Track {
         }
     }
 
+    fn is_over(&self, now_ms: u64) -> bool {
+        self.served_ms
+            .is_some_and(|served_ms| now_ms >= served_ms + PROBATION_MS)
+    }
+
     fn next(before: Option<&Self>, Sighting { range, epoch, outage }: Sighting, now_ms: u64) -> Self {
         let Outage { cause, since_ms, .. } = outage;
         let start = OutageStart {
@@ -84,11 +111,17 @@ impl Track {
             Cause::OwnerCrashed | Cause::CrashLoop | Cause::StartFailed | Cause::RequestsFail
         );
         let continues = |before: &&Self| {
-            before.served_ms.is_none_or(|served_ms| since_ms <= served_ms + GAP_MS)
+            before
+                .served_ms
+                .is_none_or(|served_ms| since_ms <= served_ms + GAP_MS && cause != Cause::Moving)
                 || before.relapse.is_some()
                 || (is_failure && before.failed_epoch.is_some())
         };
-        let mut track = before.filter(continues).cloned().unwrap_or_else(|| Self::new(start));
+        let mut track = before
+            .filter(|before| !before.is_over(now_ms))
+            .filter(continues)
+            .cloned()
+            .unwrap_or_else(|| Self::new(start));
         let is_repeated = track
             .failed_epoch
             .is_some_and(|failed| failed != epoch || track.served_ms.is_some());
@@ -100,7 +133,16 @@ impl Track {
         };
         // An owner that has lasted may have another trouble.
         if cause != Cause::OwnerCrashed && since_ms + PROBATION_MS <= now_ms {
-            track.relapse.take_if(|old| old.cause != cause);
+            track.relapse.take_if(|old| old.is_certain && old.cause != cause);
+        }
+        match cause {
+            Cause::OwnerCrashed | Cause::OwnerLeft | Cause::OwnerSilent
+                if track.start.since_ms + DOUBT_AFTER_MS <= now_ms =>
+            {
+                track.relapse.get_or_insert_with(|| doubt(now_ms));
+            }
+            Cause::Starting => {}
+            _ => drop(track.relapse.take_if(|old| !old.is_certain)),
         }
         if let Some(cause) = relapse.filter(|cause| track.relapse.as_ref().is_none_or(|old| *cause < old.cause)) {
             track.relapse = Some(Observation {
@@ -122,7 +164,9 @@ impl Track {
 
 impl Tracks {
     /// Continues the outages that an earlier leader has stored.
-    pub fn inherit(stored: &Observations) -> Self {
+    ///
+    /// `alive_ms` returns the time from which a hash has had its live owner.
+    pub fn inherit(stored: &Observations, alive_ms: impl Fn(u64) -> Option<u64>) -> Self {
         let track = |start: &OutageStart| {
             let mut relapses = stored
                 .entries
@@ -136,6 +180,10 @@ impl Tracks {
             (
                 start.keys.1,
                 Track {
+                    served_ms: relapse
+                        .as_ref()
+                        .filter(|one| one.cause == Cause::CrashLoop || !one.is_certain)
+                        .and(alive_ms(start.keys.0)),
                     relapse,
                     ..Track::new(*start)
                 },
@@ -165,12 +213,12 @@ impl Tracks {
 
     /// Updates the starts and the last outage of `observed`, and returns the repeated failures.
     ///
-    /// `has_answered` tells if the owner of a hash has reported a successful request after a time.
+    /// `evidence` takes a hash, and the time from which it has looked served.
     pub fn advance(
         &mut self,
         sightings: Vec<Sighting>,
         observed: &mut Observations,
-        has_answered: impl Fn(u64, u64) -> bool,
+        evidence: impl Fn(u64, u64) -> Evidence,
         now_ms: u64,
     ) -> Vec<Observation> {
         if is_planted("restarted-outage-clock") {
@@ -185,18 +233,24 @@ impl Tracks {
         let mut relapses = Vec::new();
         for (last, mut track) in before.0 {
             let OutageStart { keys, since_ms, cause } = track.start;
-            if self.overlapping(keys).is_some() {
+            if self.overlapping(keys).is_some() && !track.is_over(now_ms) {
                 continue;
             }
             let until_ms = *track.served_ms.get_or_insert(now_ms);
-            let is_over = now_ms >= until_ms + PROBATION_MS;
-            // An owner that cannot start one shard still answers for its others.
-            let needs_start = track
-                .relapse
-                .as_ref()
-                .is_some_and(|one| one.cause == Cause::StartFailed);
-            if is_over || (!needs_start && has_answered(last, until_ms)) {
-                track.failed_epoch = None;
+            let is_over = track.is_over(now_ms);
+            let evidence = evidence(last, until_ms);
+            if evidence == Evidence::Lagging && !is_over {
+                track.served_ms = None;
+                track.relapse.get_or_insert_with(|| doubt(until_ms));
+            }
+            let is_proven = match track.relapse.as_ref().map(|one| one.cause) {
+                // An owner that cannot start one shard still answers for its others.
+                Some(Cause::StartFailed) => false,
+                Some(Cause::Starting) => evidence >= Evidence::Heartbeat,
+                _ => evidence == Evidence::Success,
+            };
+            if is_over || is_proven {
+                track.failed_epoch.take_if(|_| evidence == Evidence::Success);
                 if let Some(relapse) = track.relapse.take() {
                     add_keys(
                         &mut relapses,

@@ -134,7 +134,8 @@ impl MeshState {
     }
 
     /// Returns true if any peer has joined or has sent a heartbeat.
-    pub(crate) fn uses_heartbeats(&self) -> bool {
+    #[must_use]
+    pub fn uses_heartbeats(&self) -> bool {
         self.services.heard + self.services.joined > 0
     }
 

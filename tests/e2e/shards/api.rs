@@ -199,7 +199,9 @@ fn pages_show_one_revision_while_shards_change(mesh: &Mesh) {
 fn shard_can_be_read_at_an_earlier_revision(mesh: &Mesh) {
     let placed = Placed::on(mesh, 2);
     let at = admin(mesh);
-    let first = at.call("GetShard", placed.shard(1)).ok();
+    let mut first = at.call("GetShard", placed.shard(1)).ok();
+    // Only the present tells whether a shard is served.
+    first.json.as_object_mut().unwrap().remove("serving").unwrap();
     let told = json!({ "reason": "worn out", "ticket": "CHG-7" });
     let disabled = at.call("DisableShard", placed.with(1, told)).ok();
     let enabled = at.call("EnableShard", placed.shard(1)).ok();

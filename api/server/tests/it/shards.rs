@@ -277,10 +277,13 @@ async fn cached_page_reflects_later_changes() {
         assert_eq!(items.len(), 12);
         for (at, item) in items.iter().enumerate() {
             let mut shard = get(&world, &format!("/meshkit/shards/orders/{at}")).await;
-            // Lists omit the fields for routing.
+            // Lists omit the fields for routing, and that a shard is served.
             shard["ownerEndpoints"] = json!([]);
             shard["shardCount"] = json!(0);
             shard.as_object_mut().unwrap().remove("ownership");
+            if shard["serving"]["state"] == "SERVED" {
+                shard.as_object_mut().unwrap().remove("serving");
+            }
             assert_eq!(*item, shard, "{change}");
         }
         let request = v1::ListShardsRequest {
@@ -315,7 +318,9 @@ async fn cached_page_reflects_later_changes() {
 #[tokio::test]
 async fn shard_can_be_read_at_a_past_revision() {
     let world = populated().await;
-    let before = get(&world, "/meshkit/shards/orders/3").await;
+    let mut before = get(&world, "/meshkit/shards/orders/3").await;
+    let serving = before.as_object_mut().unwrap().remove("serving").unwrap();
+    assert_eq!(serving["state"], "SERVED");
     let epoch = before["createdRevision"].as_u64().unwrap();
     assert_eq!(before["token"], json!({ "meshEpoch": 1, "shardEpoch": epoch }));
     assert_eq!((&before["owner"], &before["replicas"]), (&json!("p4"), &json!(["p1"])));

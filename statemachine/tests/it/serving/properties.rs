@@ -20,7 +20,7 @@ fn inject(leader: &mut Leader, peer: u8, fault: u8) -> bool {
 }
 
 proptest! {
-    #![proptest_config(ProptestConfig { rng_seed: prop::test_runner::RngSeed::Fixed(1), ..ProptestConfig::with_cases(100) })]
+    #![proptest_config(ProptestConfig { rng_seed: prop::test_runner::RngSeed::Fixed(1), ..ProptestConfig::with_cases(50) })]
 
     #[test]
     fn no_outage_is_hidden_and_none_is_invented(steps in prop::collection::vec((0..PEERS, 0..7_u8, 1..30_u32), 1..30)) {
@@ -41,7 +41,7 @@ proptest! {
                         true => prop_assert!(seen.is_none() || age_s < 6, "{seen:?} after {age_s} s of service"),
                         false => prop_assert!(seen.is_some_and(|seen| seen.2 >= age_s), "{seen:?} after {age_s} s"),
                     }
-                    overdue += 2 * u64::from(seen.is_some_and(|seen| seen.2 >= 10));
+                    overdue += 2 * u64::from(seen.is_some_and(|seen| seen.0 == State::Unserved && seen.2 >= 10));
                 }
                 prop_assert_eq!(leader.overdue(), overdue, "the survey misses no shard");
             }

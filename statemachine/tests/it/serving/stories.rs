@@ -3,7 +3,7 @@
 use statemachine::{
     Command, DeleteNamespace, ObserveServing, Revision, StepEnd,
     codec::{self, Format},
-    presence::{RequestCounts, ShardCall, ShardFailure},
+    presence::{Condition, RequestCounts, ShardCall, ShardFailure},
     record::{HandOff, Observation},
     serving::State::{Stopped, Uncertain, Unserved},
 };
@@ -93,6 +93,26 @@ fn crash_loop_gives_way_to_a_lasting_other_cause() {
 }
 
 #[test]
+fn crash_loop_that_ended_before_the_leader_was_lost_hides_no_later_cause() {
+    let mut leader = service(1);
+    for _ in 0..4 {
+        leader.crash(0);
+        leader.wait(4_000);
+        leader.restart(0);
+    }
+    let lost_ms = leader.wall_ms();
+    leader.world.now_ms += 30_000;
+    leader.elect();
+    leader.report(0).obstacles = vec![Obstacle {
+        age_ms: 20_000,
+        ..obstacle(ObstacleKind::NoLease)
+    }];
+    leader.wait(1_000);
+    let replayed = [5_000, 20_000].map(|after_ms| leader.replay(0, lost_ms + after_ms));
+    assert_eq!(replayed, [None, Some(Cause::ControlPlaneDown)]);
+}
+
+#[test]
 fn crashes_with_answered_requests_between_them_are_separate() {
     let mut leader = service(1);
     for _ in 0..10 {
@@ -157,6 +177,35 @@ fn stopped_service_is_no_alarm_even_when_it_returns() {
 }
 
 #[test]
+fn leaving_peer_serves_nothing_while_its_stop_hangs() {
+    let mut leader = service(2);
+    leader.report(0).condition = Condition::Leaving;
+    leader.wait(25_000);
+    assert_eq!(
+        (leader.follower_sees(leader.shard_of(0)), leader.versions.len()),
+        (Some((Unserved, Cause::OwnerLeft, 24)), 2)
+    );
+}
+
+#[test]
+fn long_outage_ends_only_once_the_new_owner_has_seen_its_shard() {
+    let mut leader = service(1);
+    leader.crash(0);
+    leader.wait(12_000);
+    leader.restart(0);
+    assert_eq!(leader.sees(0), Some((Uncertain, Cause::Starting, 12)));
+    leader.report(0).seen_revision = Revision(1);
+    leader.wait(20_000);
+    assert_eq!(leader.sees(0), Some((Uncertain, Cause::Starting, 32)));
+    leader.report(0).seen_revision = leader.world.state.mesh.position().revision;
+    leader.wait(1_500);
+    assert_eq!(
+        (leader.sees(0), leader.last_outage()),
+        (None, Some((Cause::OwnerCrashed, 32)))
+    );
+}
+
+#[test]
 fn silent_owner_is_uncertain_while_it_may_serve() {
     for (ownership, expired) in [(Ownership::Exclusive, Unserved), (Ownership::Affinity, Uncertain)] {
         let mut leader = Leader::new(2, ownership);
@@ -185,7 +234,10 @@ fn pause_of_leases_stops_only_owners_that_need_one() {
     let paused = Some((Unserved, Cause::LeasesPaused, 19));
     for (mut leader, expected) in [
         (service(2), paused),
-        (Leader::new(2, Ownership::Affinity), None),
+        (
+            Leader::new(2, Ownership::Affinity),
+            Some((Uncertain, Cause::LeasesPaused, 19)),
+        ),
         (without_heartbeats, None),
     ] {
         leader.is_paused = true;
@@ -274,6 +326,11 @@ fn reports_about_foreign_shards_and_peers_are_ignored() {
 fn move_is_an_outage_only_while_requests_wait() {
     let mut leader = service(2);
     let index = leader.shard_of(0);
+    // An outage that has just ended is no part of it.
+    leader.crash(0);
+    leader.wait(7_000);
+    leader.restart(0);
+    leader.wait(PASS_MS);
     run(&mut leader.world, move_to(index, &peer_id(1)));
     acknowledge(&mut leader, index);
     leader.wait(1_000);

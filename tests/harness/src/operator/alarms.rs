@@ -41,8 +41,10 @@ pub fn until_unhealthy(mesh: &Mesh, expected: &[&str]) -> Value {
         output.code == Some(1) && critical.map(|found| &found["name"]).eq(expected)
     });
     assert!(found.is_ok() && status["health"] == "unhealthy", "{status}");
-    for name in expected {
-        let line = format!("meshkit_finding{{name=\"{name}\",severity=\"critical\",");
+    let findings = status["findings"].as_array().unwrap().iter();
+    for found in findings.filter(|found| found["severity"] == "critical") {
+        let labels = ["name", "severity", "service", "namespace"].map(|label| format!("{label}={}", found[label]));
+        let line = format!("meshkit_finding{{{}}} 1", labels.join(","));
         assert!(
             has_metric(mesh, status["answeredBy"].as_u64().unwrap(), &line),
             "{line}"

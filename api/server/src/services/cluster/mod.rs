@@ -32,6 +32,7 @@ const REGIONS_TIMEOUT: Duration = Duration::from_millis(300);
 impl ClusterService for Api {
     async fn get_status(&self, request: Request<v1::GetStatusRequest>) -> Result<Response<v1::Status>, Status> {
         self.serve_rpc(request, async |rpc: ServiceRequest<v1::GetStatusRequest>| {
+            self.await_observations(rpc.call.deadline).await;
             let mut response = self.unassessed_status();
             let reach = rpc.call.reach();
             if reach.is_limited() {

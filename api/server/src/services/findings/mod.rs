@@ -40,6 +40,8 @@ const NOTICE: &str = "notice";
 const FINDINGS_MAX: usize = 1_000;
 /// Maximum number of series of `meshkit_finding` that name their service.
 const SERIES_MAX: usize = 200;
+/// The time after an election for which a status waits for the leader's first observations.
+const FIRST_PASS_MAX: Duration = Duration::from_secs(1);
 
 fn finding(name: &str, severity: &str, summary: String, detail: &str, hint: &str) -> Finding {
     Finding {
@@ -97,11 +99,14 @@ fn count(number: u64, noun: &str) -> String {
 
 /// A result for one state in one second. Computing it scans all peers, and every open console polls the status.
 #[derive(Default)]
-struct Cache<T>(Mutex<((Hash, u64), Arc<T>)>);
+struct Cache<T>(Mutex<(CacheKey, Arc<T>)>);
+
+/// The state's digest, the second, and whether the leader's own observations were used.
+type CacheKey = (Hash, u64, bool);
 
 impl<T> Cache<T> {
-    fn get(&self, mesh: &MeshState, wall_ms: u64, compute: impl FnOnce() -> T) -> Arc<T> {
-        let (key, cached) = ((mesh.digest(), wall_ms / 1_000), self.0.lock().clone());
+    fn get(&self, mesh: &MeshState, wall_ms: u64, is_live: bool, compute: impl FnOnce() -> T) -> Arc<T> {
+        let (key, cached) = ((mesh.digest(), wall_ms / 1_000, is_live), self.0.lock().clone());
         if cached.0 == key {
             return cached.1;
         }
@@ -149,19 +154,35 @@ impl Api {
         self.core.clock.wall_ms().saturating_sub(age_ms).max(committed_ms)
     }
 
+    /// Waits for a new leader's first observations. The records alone show no lease that has expired before its time.
+    pub(super) async fn await_observations(&self, deadline: Instant) {
+        let deadline = deadline.min(*self.findings.leader_since.lock() + FIRST_PASS_MAX);
+        let is_awaited = || {
+            self.core.is_leader()
+                && !self.core.is_standby()
+                && self.core.presence.live().is_none()
+                && self.core.handle.view().state().mesh.uses_heartbeats()
+        };
+        let step = FIRST_PASS_MAX / 50;
+        while Instant::now() + step < deadline && is_awaited() {
+            tokio::time::sleep(step).await;
+        }
+    }
+
     /// Returns the outages of all shards.
     pub(super) fn survey(&self, mesh: &MeshState) -> Arc<Survey> {
         let (now_ms, live) = (self.known_until_ms(), self.core.presence.live());
-        self.findings
-            .survey
-            .get(mesh, now_ms, || Judge::new(mesh, live.as_deref(), now_ms).survey())
+        self.findings.survey.get(mesh, now_ms, live.is_some(), || {
+            Judge::new(mesh, live.as_deref(), now_ms).survey()
+        })
     }
 
     /// Returns the findings about shards and peers, worst first. Those about registered peers name no service.
     pub(super) fn service_findings(&self, mesh: &MeshState) -> Vec<Finding> {
-        let (survey, presence) = (self.survey(mesh), &self.core.presence);
-        let cached = self.findings.findings.get(mesh, survey.at_ms, || {
-            let mut found = shards::findings(mesh, &survey, presence.live().as_deref());
+        let presence = &self.core.presence;
+        let (live, survey) = (presence.live(), self.survey(mesh));
+        let cached = self.findings.findings.get(mesh, survey.at_ms, live.is_some(), || {
+            let mut found = shards::findings(mesh, &survey, live.as_deref());
             found.extend(services::of_troubles(mesh, &presence.troubles()));
             found.extend(services::of_peers(mesh, mesh.stamp().mesh_time_at(survey.at_ms)));
             found

@@ -50,7 +50,9 @@ async fn split_by_key_isolates_the_key_once() {
     let children = resize(&world, "11:split", json!({ "key": KEY })).await;
     let hash = format_hash(key_hash(KEY.as_bytes()));
     assert_eq!(ranges(&children)[1], format!("17 {hash}-{hash}"));
-    let located = get(&world, &format!("/meshkit/shards:locate?namespace=orders&key={KEY}")).await;
+    let mut located = get(&world, &format!("/meshkit/shards:locate?namespace=orders&key={KEY}")).await;
+    let serving = located.as_object_mut().unwrap().remove("serving").unwrap();
+    assert_eq!(serving["state"], "SERVED");
     assert_eq!(located, children[1]);
     assert_eq!(resize(&world, "17:split", json!({ "key": KEY })).await, json!([]));
     let narrowest = post(&world, "17:split", json!({})).await;
