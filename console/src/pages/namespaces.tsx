@@ -12,11 +12,11 @@ import { count, number, words } from "../ui/format";
 import { Facts, Loaded, Page, Section } from "../ui/layout";
 import { ServingBadge, ServingNotice } from "../ui/serving";
 import { ListTable } from "../ui/table";
-import { Badge, RecordLink, Time } from "../ui/text";
+import { RecordLink, Time } from "../ui/text";
 import { HeatMap } from "./heat-map";
 import { ShardMap } from "./shard-map";
 import { changesShardOf } from "./shard-map-data";
-import { FilteredShards } from "./shards";
+import { FilteredShards, StatusBadge } from "./shards";
 
 function ownershipOf({ ownership }: Schema<"Namespace">): string {
   return words(ownership).replace("ownership ", "");
@@ -39,7 +39,7 @@ export function NamespacesPage() {
           empty="There is no namespace yet."
           columns={{
             Namespace: (namespace) => <RecordLink kind="namespace" id={namespace.id} />,
-            Phase: (namespace) => <Badge value={namespace.phase} />,
+            Phase: (namespace) => <StatusBadge status={namespace.phase} />,
             Shards: shardsOf,
             Replicas: (namespace) => namespace.replicas,
             Strategy: (namespace) => words(namespace.strategy),
@@ -60,7 +60,7 @@ export function NamespacePage({ id }: { id: string }) {
     <Page
       title={id}
       parent={["Namespaces", "namespaces"]}
-      badges={query.data && <Badge value={query.data.phase} />}
+      badges={query.data && <StatusBadge status={query.data.phase} />}
       actions={query.data && <ActionButtons actions={[createPlan(id)]} />}
     >
       {/* The map takes longest to load, so it does not wait for the namespace. */}

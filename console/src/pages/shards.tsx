@@ -43,8 +43,8 @@ function ownerOf({ owner }: Shard) {
   return owner ? <RecordLink kind="peer" id={owner} /> : <Badge value="no owner" />;
 }
 
-/** An active shard may be unserved, so only its serving state is green. */
-function StatusBadge({ status }: { status: string }) {
+/** An active shard or namespace may be unserved, so only a serving state is green. */
+export function StatusBadge({ status }: { status: string }) {
   return <Badge value={status} tone={status === "ACTIVE" ? "quiet" : undefined} />;
 }
 
