@@ -12,7 +12,6 @@ import pytest
 from agents import HOST, Agent, Service, free_port
 from devmesh import ROOT, DevMesh, run, wait_for
 from meshkit import Token, v1
-from test_restore import restore
 from users import UNPRIVILEGED
 
 # Loads with a key and a fence, or saves with a value too. Returns the value, or None for a refusal.
@@ -104,7 +103,7 @@ def owners(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
             previous, owner = owner, start(f"next{len(seen)}")
             previous.stop()
         owner.stop()
-        restore(mesh, folder / "backup", "second")
+        mesh.restore(folder / "backup", "second", "--longest-lease", "3s")
         stack.callback(start("last").stop)
         assert next_token().shard_epoch < 10
     return seen

@@ -134,6 +134,12 @@ step_deploys() { pytest_in agent/tests/deploys.py; }
 # Gives agents streams, faults and a hot key, and checks where the shards go.
 step_loads() { pytest_in agent/tests/loads.py; }
 
+# Compares status, alerts and `mesh why` with the clients' view, in outages and in harmless events.
+step_outages() {
+    needs prometheus
+    pytest_in agent/tests/outages.py::test_operator_sees_what_clients_saw
+}
+
 # Runs each recipe of docs/services/recipes.md as printed, and with a planted mistake.
 step_recipes() {
     needs haproxy recipes

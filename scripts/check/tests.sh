@@ -79,6 +79,12 @@ step_agent() {
     pytest_in agent/tests
 }
 
+# Kills a service under a real Prometheus. `./check long` runs the other outages.
+step_outage() {
+    needs prometheus
+    pytest_in agent/tests/outages.py::test_dead_service_alerts_only_its_team
+}
+
 # Runs the recipes of docs/services/fencing.md against real stores.
 step_fencing() {
     needs postgresql redis

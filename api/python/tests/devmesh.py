@@ -4,6 +4,8 @@ from __future__ import annotations
 
 import json
 import os
+import re
+import shutil
 import signal
 import subprocess
 import time
@@ -115,3 +117,15 @@ class DevMesh:
             "list",
         ]
         wait_for(lambda: subprocess.run(read, capture_output=True, timeout=PATIENCE, check=False).returncode == 0)
+
+    def restore(self, backup: Path, cluster: str, *flags: str) -> None:
+        """Replaces the only node by a restored one at the same address."""
+        self.kill()
+        config, program = Path(self.nodes[0]["config"]), PROGRAMS / "meshkit-node"
+        shutil.rmtree(self.nodes[0]["data"])
+        config.write_text(re.sub(r"(?m)^cluster = .*", f'cluster = "{cluster}"', config.read_text()))
+        subject = f"--mesh dev --cluster {cluster} --node 1 --host 127.0.0.1 --force".split()
+        authority = ["--ca", str(self.data_dir / "ca.crt"), "--ca-key", str(self.data_dir / "ca.key")]
+        run(program, "certs", "node", *authority, *subject, "--out", config.with_suffix(""))
+        run(program, "restore", "--config", config, "--backup", backup, "--confirm", cluster, *flags)
+        self.start()

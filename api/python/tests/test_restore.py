@@ -1,27 +1,12 @@
 """A member and a router that keep running while the mesh is restored from a backup."""
 
-import re
-import shutil
 from contextlib import suppress
 from pathlib import Path
 
 import pytest
-from devmesh import PATIENCE, PROGRAMS, DevMesh, run, wait_for
+from devmesh import PATIENCE, DevMesh, wait_for
 
 from meshkit import Member, NoOwner, Router, Token
-
-
-def restore(mesh: DevMesh, backup: Path, cluster: str) -> None:
-    """Replaces the node by a restored one at the same address."""
-    mesh.kill()
-    config, program = Path(mesh.nodes[0]["config"]), PROGRAMS / "meshkit-node"
-    shutil.rmtree(mesh.nodes[0]["data"])
-    config.write_text(re.sub(r"(?m)^cluster = .*", f'cluster = "{cluster}"', config.read_text()))
-    subject = f"--mesh dev --cluster {cluster} --node 1 --host 127.0.0.1 --force".split()
-    authority = ["--ca", str(mesh.data_dir / "ca.crt"), "--ca-key", str(mesh.data_dir / "ca.key")]
-    run(program, "certs", "node", *authority, *subject, "--out", config.with_suffix(""))
-    run(program, "restore", "--config", config, "--backup", backup, "--confirm", cluster, "--longest-lease", "3s")
-    mesh.start()
 
 
 def test_tokens_rise_if_one_backup_is_restored_twice(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
@@ -45,7 +30,7 @@ def test_tokens_rise_if_one_backup_is_restored_twice(tmp_path: Path, caplog: pyt
 
             tokens.append(wait_for(next_token))
             for cluster in ("first", "second"):
-                restore(mesh, backup, cluster)
+                mesh.restore(backup, cluster, "--longest-lease", "3s")
                 tokens.append(wait_for(next_token))
     assert tokens[1].mesh_epoch < tokens[2].mesh_epoch < tokens[3].mesh_epoch
     assert "has dropped its map: the mesh does not continue its history" in caplog.text
