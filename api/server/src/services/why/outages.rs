@@ -2,7 +2,7 @@
 
 use proto::v1::key_timeline;
 use statemachine::{
-    record::Observations,
+    record::{Cause, Observations},
     serving::{Outage, State},
 };
 
@@ -13,6 +13,8 @@ use crate::wire::convert;
 const LATER_CAUSES_MAX: usize = 16;
 /// A shorter doubt is part of every move.
 const DOUBT_MIN_MS: u64 = 1_000;
+/// An owner that crashes this soon after an outage has not ended it.
+const RELAPSE_MS: u64 = 1_000;
 
 /// A key's records, from a time until the next step.
 pub(super) struct Step {
@@ -111,8 +113,10 @@ fn extend(intervals: &mut Vec<Interval>, at_ms: u64, outage: Option<Outage>) {
     let Some(mut outage) = outage else { return };
     outage.since_ms = outage.since_ms.max(ended_ms);
     let is_stopped = |one: &Outage| one.state == State::Stopped;
+    let is_relapse = outage.cause == Cause::CrashLoop && outage.since_ms <= ended_ms + RELAPSE_MS;
+    let is_adjacent = outage.since_ms == ended_ms || is_relapse;
     match intervals.last_mut() {
-        Some(last) if outage.since_ms == ended_ms && is_stopped(&last.first) == is_stopped(&outage) => {
+        Some(last) if is_adjacent && is_stopped(&last.first) == is_stopped(&outage) => {
             last.until_ms = None;
             let latest = last.later.last().unwrap_or(&last.first);
             if (latest.state, latest.cause, &latest.peer) != (outage.state, outage.cause, &outage.peer) {
