@@ -13,6 +13,7 @@ mod reported;
 mod stored;
 mod tracks;
 mod traffic;
+mod unwatched;
 
 pub use self::{
     facts::Facts,

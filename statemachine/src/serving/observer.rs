@@ -9,6 +9,7 @@ use super::{
     reported::{Entries, Reader, Resumption, evidence_of},
     tracks::{Evidence, Sighting, Tracks, is_relapse, remember},
     traffic::{Meters, Traffic},
+    unwatched::Unwatched,
 };
 use crate::{
     MeshState, NamespaceId, ObserveServing, Revision, Stamp,
@@ -45,8 +46,8 @@ pub struct Input<'a> {
     pub is_paused: bool,
     /// The length of a time without a working leader that has ended since the last pass, or 0.
     pub leaderless_ms: u64,
-    /// True if this node has started during that time, which may therefore have been longer.
-    pub has_restarted: bool,
+    /// Set if this node has started during that time: the wall time of the last commit before, when it may have begun.
+    pub restarted_after_ms: Option<u64>,
     /// The time.
     pub now: Stamp,
 }
@@ -114,6 +115,7 @@ pub struct Observer {
     namespaces: BTreeMap<NamespaceId, Memory>,
     meters: Meters,
     resumption: Resumption,
+    unwatched: Option<Unwatched>,
     /// The mesh time of the first pass.
     began_ms: u64,
     last: Option<Stamp>,
@@ -145,7 +147,15 @@ impl Observer {
             }
         }
         self.live.traffic = self.meters.sum(mesh, self.began_ms, now.mesh_time_ms);
-        self.update_entries(input, reader.finish(&self.meters));
+        let mut entries = reader.finish(&self.meters);
+        self.unwatched
+            .take_if(|one| now.wall_ms.abs_diff(one.until_ms) >= ENDED_KEPT_MS);
+        if let Some(unwatched) = &mut self.unwatched {
+            for (id, doubt) in unwatched.doubts(mesh, input.reports, resumption.at_ms) {
+                entries.entry(id).or_default().push(doubt);
+            }
+        }
+        self.update_entries(input, entries);
         let sightings = self.sight(input, reader.failed_starts);
         self.resumption = resumption;
         self.resumption.unheard.take_if(|_| !has_unheard);
@@ -187,13 +197,16 @@ impl Observer {
                 matches!(peer.health, Health::Suspect | Health::Dead) && peer.meta.changed_wall_ms <= lost_ms
             });
             let expired_ms = input.expired_ms();
+            let is_long = expired_ms > 0 || input.restarted_after_ms.is_some() || input.leaderless_ms > ELECTION_MS;
+            if is_long {
+                let since_ms = input.restarted_after_ms.unwrap_or(lost_ms);
+                self.unwatched = Some(Unwatched::new(input.mesh, since_ms, now.wall_ms));
+            }
             self.resumption = Resumption {
                 at_ms: now.mesh_time_ms.saturating_sub(input.leaderless_ms.min(TOLERANCE_MS)),
-                unheard: (expired_ms > 0 || input.has_restarted || input.leaderless_ms > ELECTION_MS).then(|| {
-                    Observation {
-                        is_certain: expired_ms > 0,
-                        ..Observation::new(Cause::ControlPlaneDown, now.wall_ms.saturating_sub(expired_ms))
-                    }
+                unheard: is_long.then(|| Observation {
+                    is_certain: expired_ms > 0,
+                    ..Observation::new(Cause::ControlPlaneDown, now.wall_ms.saturating_sub(expired_ms))
                 }),
                 until_ms: now.wall_ms + TOLERANCE_MS,
                 silent: silent.map(|peer| peer.id.clone()).collect(),
@@ -412,7 +425,7 @@ fn is_repetition(old: &Observation, new: &Observation) -> bool {
     let is_lease = |entry: &Observation| matches!(entry.cause, Cause::ControlPlaneDown | Cause::LeaseExpired);
     (old.cause == new.cause || (is_lease(old) && is_lease(new)))
         // A leaving peer reports no age.
-&& (old.since_ms.abs_diff(new.since_ms) < TOLERANCE_MS || new.cause == Cause::OwnerLeft)
+        && (old.since_ms.abs_diff(new.since_ms) < TOLERANCE_MS || new.cause == Cause::OwnerLeft)
         && old.until_ms.is_none_or(|until_ms| new.since_ms < until_ms)
         && (new.keys.is_empty() || new.keys.iter().any(|(first, last)| old.touches(*first, *last)))
 }

@@ -207,6 +207,9 @@ impl<'a> Reader<'a> {
 
     fn add(&mut self, namespace: &Namespace, obstacle: &Obstacle, mut entry: Observation) {
         let mesh = self.input.mesh;
+        if obstacle.kind == ObstacleKind::NoLease && namespace.ownership == Ownership::Affinity {
+            return self.add_unstarted(namespace, entry);
+        }
         let is_concerned = |shard: &&Shard| {
             let is_stopping = shard
                 .moving
@@ -221,8 +224,34 @@ impl<'a> Reader<'a> {
         let ranges = shards.filter(is_concerned).filter_map(|shard| mesh.range_of(shard));
         entry.keys = ranges.map(|range| (range.first, range.last)).collect();
         join_ranges(&mut entry.keys);
-        let is_harmless = obstacle.kind == ObstacleKind::NoLease && namespace.ownership == Ownership::Affinity;
-        if !is_harmless && entry.keys.is_empty() == obstacle.shards.is_empty() {
+        if entry.keys.is_empty() == obstacle.shards.is_empty() {
+            self.entries.entry(namespace.id.clone()).or_default().push(entry);
+        }
+    }
+
+    /// Without a lease, a peer keeps its affinity shards, but cannot start one that it has got since.
+    fn add_unstarted(&mut self, namespace: &Namespace, mut entry: Observation) {
+        let (mesh, Some(owner), None) = (self.input.mesh, entry.owner.clone(), entry.until_ms) else {
+            return;
+        };
+        // A rollback may have returned any shard to it.
+        let is_rolled_back = mesh.observations(&namespace.id).is_some_and(|stored| {
+            let mut pauses = stored
+                .of_owner(None)
+                .iter()
+                .filter(|one| one.cause == Cause::LeasesPaused);
+            pauses.any(|one| one.until_ms.is_none_or(|until_ms| until_ms >= entry.since_ms))
+        });
+        let from_ms = if is_rolled_back { 0 } else { entry.since_ms };
+        let owned = mesh.owned_after(&owner, None);
+        let new = owned.filter(|shard| shard.id.namespace == namespace.id && shard.meta.changed_wall_ms >= from_ms);
+        entry.keys = new
+            .filter_map(|shard| mesh.range_of(shard))
+            .map(|range| (range.first, range.last))
+            .collect();
+        join_ranges(&mut entry.keys);
+        (entry.cause, entry.is_certain) = (Cause::Starting, false);
+        if !entry.keys.is_empty() {
             self.entries.entry(namespace.id.clone()).or_default().push(entry);
         }
     }

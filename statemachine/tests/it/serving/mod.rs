@@ -30,6 +30,7 @@ struct Leader {
     heard: Reports,
     is_paused: bool,
     leaderless_ms: u64,
+    restarted_after_ms: Option<u64>,
     /// The error of its wall clock.
     skew_ms: i64,
     /// Each version of the record that it has written.
@@ -100,7 +101,7 @@ impl Leader {
                 ahead: &PeersAhead::default(),
                 is_paused: self.is_paused,
                 leaderless_ms: mem::take(&mut self.leaderless_ms),
-                has_restarted: false,
+                restarted_after_ms: self.restarted_after_ms.take(),
                 now,
             });
             for write in self.observer.writes(&self.world.state.mesh, now) {

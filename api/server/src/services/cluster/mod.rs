@@ -21,7 +21,12 @@ use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use super::{Api, ServiceRequest};
-use crate::{auth::rights::Reach, error::endpoint, ports::CertificateExpiry, wire::convert};
+use crate::{
+    auth::rights::Reach,
+    error::endpoint,
+    ports::CertificateExpiry,
+    wire::{convert, headers},
+};
 
 /// A member that has not responded to its leader for this long counts as unreachable.
 const UNREACHABLE_AFTER: Duration = Duration::from_secs(3);
@@ -44,6 +49,9 @@ impl ClusterService for Api {
                 false => None,
             };
             self.assess(response.get_mut(), regions.as_ref(), &reach);
+            if headers::consistency(&rpc.headers)? == raft::Consistency::Linearizable {
+                self.warn_of_absent_leader(response.get_mut());
+            }
             Ok(response)
         })
         .await

@@ -229,6 +229,24 @@ impl Api {
         (status.health, status.findings) = (health_of(&found).to_owned(), found);
     }
 
+    /// Warns that this follower responds in the leader's place, although only the leader hears the peers.
+    pub(super) fn warn_of_absent_leader(&self, status: &mut v1::Status) {
+        let is_follower = status.quorum && !self.core.is_leader() && !self.core.is_standby();
+        if is_follower && self.core.handle.view().state().mesh.uses_heartbeats() {
+            let summary = "the leader did not respond".to_owned();
+            let detail = "this status is a follower's, and may lack the latest outages";
+            status.findings.push(finding(
+                "LEADER_UNREACHABLE",
+                WARNING,
+                summary,
+                detail,
+                "run `mesh status` again",
+            ));
+            status.findings.sort_by_key(rank);
+            health_of(&status.findings).clone_into(&mut status.health);
+        }
+    }
+
     /// Exports the findings while this node leads.
     pub(super) fn register_findings(self: &Arc<Self>) {
         let collector = Metrics(Arc::downgrade(self));
