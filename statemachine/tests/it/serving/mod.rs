@@ -186,3 +186,18 @@ impl Leader {
         Some((last.cause, (last.until_ms - last.since_ms) / 1_000))
     }
 }
+
+#[test]
+fn time_without_nodes_stays_in_doubt_only_for_an_owner_that_is_not_heard_again() {
+    let mut leader = Leader::new(2, Ownership::Exclusive);
+    let lost_ms = leader.wall_ms();
+    leader.world.now_ms += 60_000;
+    leader.peers.clear();
+    leader.elect();
+    leader.restarted_after_ms = Some(lost_ms);
+    leader.wait(1_000);
+    leader.report(0);
+    leader.wait(40_000);
+    let replayed = [0, 1].map(|peer| leader.replay(leader.shard_of(peer), lost_ms + 30_000));
+    assert_eq!(replayed, [None, Some(Cause::OwnerSilent)]);
+}

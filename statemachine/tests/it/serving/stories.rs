@@ -271,21 +271,6 @@ fn outage_of_the_control_plane_is_recorded_afterwards() {
 }
 
 #[test]
-fn time_without_nodes_stays_in_doubt_only_for_an_owner_that_is_not_heard_again() {
-    let mut leader = service(2);
-    let lost_ms = leader.wall_ms();
-    leader.world.now_ms += 60_000;
-    leader.peers.clear();
-    leader.elect();
-    leader.restarted_after_ms = Some(lost_ms);
-    leader.wait(1_000);
-    leader.report(0);
-    leader.wait(40_000);
-    let replayed = [0, 1].map(|peer| leader.replay(leader.shard_of(peer), lost_ms + 30_000));
-    assert_eq!(replayed, [None, Some(Cause::OwnerSilent)]);
-}
-
-#[test]
 fn new_leader_assumes_no_recovery_before_it_has_heard_the_owner() {
     let mut leader = service(1);
     leader.report(0).obstacles = vec![obstacle(ObstacleKind::Failing)];
