@@ -53,6 +53,10 @@ pub fn unit_record_to_verify(unit: &Unit) -> v1::AuditRecord {
                 !is_later || item.source() == v1::setting::Source::Set
             });
         }
+        // Exports of releases up to 0.3.0 have peers that left, without this flag.
+        if let Some(Form::Peer(peer)) = &mut record.record {
+            peer.stopped = false;
+        }
         if let Some(Form::Namespace(namespace)) = &mut record.record {
             let defaults = rebalance_policy(&RebalancePolicy::default());
             namespace.rebalance.take_if(|rules| *rules == defaults);

@@ -312,6 +312,7 @@ fn without_later_fields(text: String) -> serde_json::Result<String> {
     let text = text.replace(r#","shardCount":0"#, "");
     let text = text.replace(r#","readers":[]"#, "");
     let text = text.replace(r#","readerEndpoints":[]"#, "");
+    let text = text.replace(r#","stopped":false"#, "");
     // These two names can also be keys of labels, so they are removed by their path.
     if !text.contains(r#""text":"#) && !text.contains(r#""service":"#) {
         return Ok(text);
