@@ -227,8 +227,13 @@ impl Tracks {
         let before = std::mem::take(self);
         for sighting in sightings {
             let HashRange { first, last } = sighting.range;
-            self.0
-                .insert(last, Track::next(before.overlapping((first, last)), sighting, now_ms));
+            let track = before.overlapping((first, last));
+            // An ordinary move does not begin a probation anew.
+            let is_move = sighting.outage.cause == Cause::Moving;
+            if is_move && track.is_some_and(|one| one.served_ms.is_some() && one.relapse.is_some()) {
+                continue;
+            }
+            self.0.insert(last, Track::next(track, sighting, now_ms));
         }
         let mut relapses = Vec::new();
         for (last, mut track) in before.0 {
