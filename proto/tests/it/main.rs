@@ -192,6 +192,8 @@ fn wide_integers_fit_json_numbers() {
         ("capacity", "more is refused"),
         ("load", "more is refused, and sums are capped"),
         ("read_load", "a part of a load"),
+        ("ended", "the requests of one process: 285 years at a million a second"),
+        ("failed", "a part of the ended requests"),
         ("loads", "capped when they are shown"),
         ("loads_milli", "capped when they are shown"),
         ("share", "capped when it is shown"),
