@@ -141,7 +141,8 @@ impl Track {
             {
                 track.relapse.get_or_insert_with(|| doubt(now_ms));
             }
-            Cause::Starting => {}
+            // A longer start is reported until its end.
+            Cause::Starting if now_ms < since_ms + PROBATION_MS => {}
             _ => drop(track.relapse.take_if(|old| !old.is_certain)),
         }
         if let Some(cause) = relapse.filter(|cause| track.relapse.as_ref().is_none_or(|old| *cause < old.cause)) {
