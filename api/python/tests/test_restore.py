@@ -32,5 +32,7 @@ def test_tokens_rise_if_one_backup_is_restored_twice(tmp_path: Path, caplog: pyt
             for cluster in ("first", "second"):
                 mesh.restore(backup, cluster, "--longest-lease", "3s")
                 tokens.append(wait_for(next_token))
+            status = mesh.cli("replication", "status")
+            assert "in maintenance" in status and "start" not in status, status
     assert tokens[1].mesh_epoch < tokens[2].mesh_epoch < tokens[3].mesh_epoch
     assert "has dropped its map: the mesh does not continue its history" in caplog.text

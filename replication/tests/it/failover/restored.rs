@@ -65,7 +65,6 @@ async fn restored_cluster_is_not_promoted_while_the_active_serves() {
         assert_refused(world.take_over("r", request).await, "active_still_alive", "`a`");
     }
     world.keeps_serving("a", 3).await;
-    assert_eq!(world.row("r", "a").why, "in maintenance");
 }
 
 #[tokio::test(start_paused = true)]
