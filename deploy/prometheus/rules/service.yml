@@ -21,7 +21,7 @@ groups:
           severity: warning
         annotations:
           summary: At least 5 % of a service's requests fail.
-          description: Run `mesh services get {{ $labels.service }}` to see the worst peer.
+          description: Run `mesh services get {{$labels.service}}` to see the worst peer.
           runbook: docs/runbooks/service-alerts.md#meshkitrequestsfail
       - alert: MeshKitMostRequestsFail
         expr: max by (job, service, namespace) (meshkit_finding{name="REQUESTS_FAILING", severity="critical"})
@@ -30,7 +30,7 @@ groups:
           severity: critical
         annotations:
           summary: At least half of a service's requests fail.
-          description: Run `mesh services get {{ $labels.service }}` to see the worst peer.
+          description: Run `mesh services get {{$labels.service}}` to see the worst peer.
           runbook: docs/runbooks/service-alerts.md#meshkitmostrequestsfail
       - alert: MeshKitRecentOutage
         expr: max by (job, service, namespace) (max_over_time(meshkit_finding{name="RECENT_OUTAGE"}[30s]))
@@ -38,7 +38,7 @@ groups:
           severity: info
         annotations:
           summary: Keys of a service were unserved for at least 10 seconds, and are served again.
-          description: Run `mesh why {{ $labels.namespace }} KEY` to see the interval and its cause.
+          description: Run `mesh why {{$labels.namespace}} KEY` to see the interval and its cause.
           runbook: docs/runbooks/service-alerts.md#meshkitrecentoutage
       - alert: MeshKitRolledBack
         expr: max by (job, service, namespace) (meshkit_finding{name="ROLLED_BACK"})
