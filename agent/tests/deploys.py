@@ -137,10 +137,10 @@ def stateful_set(service: Service, old: list[Agent]) -> list[Agent]:
     return new
 
 
-# The fewest moves per shard that keep the running pods even: see docs/concepts/placement-rules.md.
+# The fewest moves per shard that any placement needs: see docs/concepts/placement-rules.md.
 @pytest.mark.parametrize(
     ("deploy", "fewest", "with_sockets"),
-    [(surge_of_one, 1, False), (surge_of_one, 1, True), (kubernetes_defaults, 1.35, False), (stateful_set, 1.4, False)],
+    [(surge_of_one, 1, False), (surge_of_one, 1, True), (kubernetes_defaults, 1.2, False), (stateful_set, 1.4, False)],
 )
 def test_deploy_makes_few_moves_and_fails_no_request(
     service: Service, deploy: Callable[[Service, list[Agent]], list[Agent]], fewest: float, with_sockets: bool
