@@ -7,7 +7,7 @@ use std::{
 };
 
 use raft::{Handle, View};
-use statemachine::{Position, RecordedUnit, Revision, Role, State, Term};
+use statemachine::{Position, Record, RecordedUnit, Revision, Role, State, Term};
 
 use super::{
     Result, clock,
@@ -126,6 +126,11 @@ impl Observer {
                     clock::now(),
                     format!("{region} commits {revision}: {} {}{outcome}", unit.action, unit.target),
                 );
+                for change in unit.changes() {
+                    if let Some(line) = change.after.as_ref().and_then(describe) {
+                        log.add_line(clock::now(), format!("  {line}"));
+                    }
+                }
                 CommittedUnit {
                     recorded: Arc::clone(&recorded),
                     author: region,
@@ -167,5 +172,33 @@ impl Observer {
             );
         }
         self.newest.insert(region, view);
+    }
+}
+
+/// Describes a record that decides whether keys are served.
+fn describe(record: &Record) -> Option<String> {
+    let time = |wall_ms: u64| format!("{:.1?}", Duration::from_millis(wall_ms.saturating_sub(clock::EPOCH_MS)));
+    match record {
+        Record::Peer(peer) if peer.joined.is_some() => Some(format!("{} is {:?}", peer.id, peer.health)),
+        Record::Shard(shard) => Some(format!(
+            "{} is {:?} on {}",
+            shard.id,
+            shard.status,
+            shard.owner.as_ref()?
+        )),
+        Record::Observations(observed) => {
+            let entries = observed.entries.iter().map(|entry| {
+                let (since, until) = (time(entry.since_ms), entry.until_ms.map(time).unwrap_or_default());
+                let owner = entry.owner.as_ref().map_or("*", |owner| owner.as_str());
+                let doubt = if entry.is_certain { "" } else { "?" };
+                format!("{owner} {}{doubt} {since}..{until}", entry.cause.as_str())
+            });
+            Some(format!(
+                "{} has [{}]",
+                observed.namespace,
+                Vec::from_iter(entries).join(", ")
+            ))
+        }
+        _ => None,
     }
 }
