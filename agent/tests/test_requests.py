@@ -76,7 +76,8 @@ def test_refused_upload_leaves_its_connection_usable_or_announces_its_end(servic
 
 def test_bad_requests_are_refused_with_their_cause(service: Service) -> None:
     service.create(1)
-    port = service.start("a", "--key", "header:Customer", "--key", "path:2").port
+    agent = service.start("a", "--key", "header:Customer", "--key", "path:2")
+    port = agent.port
     for reply, cause in (
         (request(port, "/echo"), b"no key in header customer or segment 2"),
         (request(port, "/echo/k", None, ("Customer", "1"), ("Customer", "2")), b"is repeated"),
@@ -89,6 +90,7 @@ def test_bad_requests_are_refused_with_their_cause(service: Service) -> None:
     assert b" 400 " in exchange(port, head + b"Content-Length: 1\r\nContent-Length: 2\r\n\r\nxx")
     assert b" 431 " in exchange(port, head + b"X: " + b"x" * 70_000 + b"\r\n\r\n")
     assert b" 400 " in exchange(port, b"CONNECT example:1 HTTP/1.1\r\nHost: h\r\nCustomer: 1\r\n\r\n")
+    wait_for(lambda: "cannot parse a request" in agent.log.read_text())
 
 
 def test_request_without_a_key_goes_to_the_local_service_if_asked(service: Service) -> None:

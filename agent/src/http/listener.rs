@@ -33,6 +33,7 @@ use super::{
     sockets::{Socket, Take, keep_alive},
     tls::TlsServer,
 };
+use crate::log::Throttle;
 
 /// Further connections are closed at once.
 const CONNECTIONS_MAX: usize = 30_000;
@@ -62,6 +63,7 @@ pub(crate) struct Server {
     closing: CancellationToken,
     dismissal: Arc<Notify>,
     connections: TaskTracker,
+    parse_errors: Arc<Throttle>,
 }
 
 impl Listener {
@@ -159,6 +161,7 @@ async fn serve_connection<F>(
     F: Future<Output = Response<Body>> + Send + 'static,
 {
     stream.set_nodelay(true).ok();
+    let client = stream.peer_addr().ok().map(|address| address.ip());
     let stream = match tls {
         None => Either::Left(stream),
         Some(tls) => match timeout(FIRST_REQUEST_WITHIN, Box::pin(tls.accept(stream))).await {
@@ -199,7 +202,15 @@ async fn serve_connection<F>(
         .map(|()| version.get() == Some(&Version::HTTP_2));
     tokio::select! {
         biased;
-        _ = &mut connection => return,
+        ended = &mut connection => {
+            if let Err(error) = ended
+                && error.downcast_ref::<hyper::Error>().is_some_and(hyper::Error::is_parse)
+                && let Some(skipped) = server.parse_errors.admit()
+            {
+                tracing::info!(%error, client = client.map(tracing::field::display), skipped, "cannot parse a request");
+            }
+            return;
+        }
         true = stays_unused => return,
         true = is_dismissed => {}
         () = server.closing.cancelled() => {}
