@@ -18,6 +18,7 @@ impl SilentPeers {
     pub fn add(&mut self, peer: &Peer) {
         match peer.health() {
             Health::Alive => self.uses_heartbeats = true,
+            Health::Dead if peer.stopped => self.uses_heartbeats = true,
             Health::Suspect | Health::Dead => {
                 self.uses_heartbeats = true;
                 self.silent.insert(peer.id.clone());

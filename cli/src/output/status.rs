@@ -280,7 +280,16 @@ fn shards(status: &Status) -> Option<Text> {
         unowned => format!("; {unowned} without an owner"),
     };
     let silent = distribution::describe_silent_owners(Some(shards.owned_by_silent.into()));
-    let silent = silent.map_or_else(String::new, |parts| format!("; {parts}"));
+    let silent = match status.peers_by_health.unwrap_or_default() {
+        peers
+            if silent.is_some()
+                && peers.stopped > 0
+                && (peers.suspect, peers.unknown, peers.dead) == (0, 0, peers.stopped) =>
+        {
+            format!("; {} owned by stopped peers", shards.owned_by_silent)
+        }
+        _ => silent.map_or_else(String::new, |parts| format!("; {parts}")),
+    };
     let unserved = match shards.unserved {
         0 => String::new(),
         unserved => format!("; {unserved} unserved"),
