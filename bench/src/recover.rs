@@ -98,7 +98,9 @@ pub fn run(
     }
     if parts.contains(&Part::Why) {
         progress("filling a mesh while keys move and split".to_owned());
+        // A node reads only its own history, and a single one fills faster.
         let mesh = Mesh::start_with(Options {
+            nodes: 1,
             environment: environment.to_vec(),
             ..Options::default()
         })?;
