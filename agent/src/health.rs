@@ -13,7 +13,7 @@ use http_body_util::{BodyExt as _, Limited};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 use crate::{
@@ -26,6 +26,9 @@ use crate::{
 
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
 const SILENCE_STEPS: u32 = 30;
+const SILENCE_STEP_MAX: Duration = Duration::from_secs(1);
+/// A process has stalled if it sends nothing while a check waits this long.
+const STALL_MIN: Duration = Duration::from_secs(3);
 /// An empty `HealthCheckRequest`, and a `HealthCheckResponse` with `SERVING`, each with gRPC's prefix.
 const GRPC_REQUEST: &[u8] = &[0, 0, 0, 0, 0];
 const GRPC_SERVING: &[u8] = &[0, 0, 0, 0, 2, 8, 1];
@@ -54,13 +57,47 @@ pub(crate) struct HealthOptions {
     pub start_timeout: Duration,
 }
 
-/// Set whenever a process sends a part of a response.
+/// The signs of life of a process.
 #[derive(Default)]
-pub(crate) struct Progress(AtomicBool);
+pub(crate) struct Progress {
+    has_request: AtomicBool,
+    has_response: AtomicBool,
+}
 
 impl Progress {
+    /// Forgets an earlier process at the same address.
+    pub fn reset(&self) {
+        self.has_request.store(false, Ordering::Relaxed);
+        self.has_response.store(false, Ordering::Relaxed);
+    }
+
+    pub fn note_request(&self) {
+        self.has_request.store(true, Ordering::Relaxed);
+    }
+
+    /// Records that the process has sent a part of a response.
     pub fn note(&self) {
-        self.0.store(true, Ordering::Relaxed);
+        self.has_response.store(true, Ordering::Relaxed);
+    }
+}
+
+/// Receives the start of a stall, and `None` at its end.
+pub(crate) type OnStall<'a> = &'a (dyn Fn(Option<Instant>) + Sync);
+
+/// A reported stall, which ends when this is dropped.
+struct Stall<'a>(OnStall<'a>);
+
+impl<'a> Stall<'a> {
+    fn begin(report: OnStall<'a>, address: &str, age: Duration) -> Self {
+        tracing::warn!(address, ?age, "the service answers no check and no request");
+        report(Instant::now().checked_sub(age));
+        Self(report)
+    }
+}
+
+impl Drop for Stall<'_> {
+    fn drop(&mut self) {
+        self.0(None);
     }
 }
 
@@ -74,13 +111,17 @@ pub(crate) struct Sickness {
 
 impl HealthOptions {
     /// Waits until a process fails its checks, or answers nothing.
-    pub async fn watch(&self, client: &Client, address: &str, progress: &Progress) -> Sickness {
+    pub async fn watch(&self, client: &Client, address: &str, progress: &Progress, on_stall: OnStall<'_>) -> Sickness {
         // Some servers never close a connection, so their silence under the TCP check proves nothing.
         let can_answer = AtomicBool::new(!matches!(self.health, Check::Tcp));
+        let is_check_waiting = AtomicBool::new(false);
         let failing = async {
             let mut failures = 0;
             loop {
-                match timeout(self.health_timeout / 2, self.health.probe(client, address)).await {
+                is_check_waiting.store(true, Ordering::Relaxed);
+                let checked = timeout(self.health_timeout / 2, self.health.probe(client, address)).await;
+                is_check_waiting.store(checked.is_err(), Ordering::Relaxed);
+                match checked {
                     Ok(Ok(())) => {
                         failures = 0;
                         can_answer.store(true, Ordering::Relaxed);
@@ -95,11 +136,21 @@ impl HealthOptions {
         };
         // It counts steps, so that a pause of the whole machine does not count against the process.
         let silent = async {
-            let mut steps = 0;
-            while steps < SILENCE_STEPS {
-                sleep(self.health_timeout / SILENCE_STEPS).await;
-                let is_silent = !progress.0.swap(false, Ordering::Relaxed) && can_answer.load(Ordering::Relaxed);
-                steps = if is_silent { steps + 1 } else { 0 };
+            let step = SILENCE_STEP_MAX.min(self.health_timeout / SILENCE_STEPS);
+            let (mut silence, mut waited) = (Duration::ZERO, Duration::ZERO);
+            let (mut has_answered, mut stall) = (false, None);
+            while silence < self.health_timeout {
+                sleep(step).await;
+                let owes_first_answer = !has_answered && progress.has_request.load(Ordering::Relaxed);
+                if progress.has_response.swap(false, Ordering::Relaxed) {
+                    (silence, waited, has_answered, stall) = (Duration::ZERO, Duration::ZERO, true, None);
+                } else if owes_first_answer || can_answer.load(Ordering::Relaxed) {
+                    silence += step;
+                    waited += step * u32::from(is_check_waiting.load(Ordering::Relaxed));
+                }
+                if waited >= STALL_MIN && stall.is_none() {
+                    stall = Some(Stall::begin(on_stall, address, waited));
+                }
             }
             format!("it has answered no check and no request for {:?}", self.health_timeout)
         };

@@ -113,7 +113,7 @@ class Team(Service):
 
 
 class Site:
-    """Tests hurt `orders`. `carts` serves without the control plane too, so it must never have an alert."""
+    """Tests hurt `orders`. `carts` serves without the control plane too, so no alert may fire for it."""
 
     def __init__(self, folder: Path, stack: ExitStack, nodes: int, scrape_interval_s: int) -> None:
         self.folder, self.stack, self.scrape_interval_s = folder, stack, scrape_interval_s
@@ -147,7 +147,10 @@ class Site:
         assert self.prometheus.rule_health() == {"ok"}
         assert not self.carts.failures()
         assert self.findings("carts") == ({("SHARDS_INTERRUPTED", "warning")} if self.is_carts_uncertain else set())
-        assert not self.prometheus.alerts('service!="orders", service!=""')
+        others = 'service!="orders", service!=""'
+        pending = {"MeshKitShardsInterrupted"} if self.is_carts_uncertain else set()
+        assert set(self.prometheus.alerts(others)) == pending
+        assert not self.prometheus.alerts(f'{others}, alertstate="firing"')
         assert not self.prometheus.alerts('service="", alertname=~"MeshKit(Shards|Agent|Service|.*Requests).*"')
         assert self.ask("services", "get", "carts")["served"] == 1
         for team in (self.orders, self.carts):

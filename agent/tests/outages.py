@@ -15,7 +15,7 @@ from pathlib import Path
 import pytest
 from agents import HOST, free_port
 from devmesh import wait_for
-from outage_site import KEYS, OUTAGE_S, PRECISION_S, Site, repeating
+from outage_site import KEYS, OUTAGE_S, PRECISION_S, Site, repeating, seconds
 
 Scenario = Callable[[Site], None]
 
@@ -82,6 +82,8 @@ def control_plane_away(site: Site) -> None:
     site.mesh.start()
     site.expect_recovery("control_plane_down")
     assert site.orders.has_logged("lease regained")
+    minutes = {seconds(one["at"]) // 60: one["served"] for one in site.ask("services", "get", "orders")["lastHour"]}
+    assert [minutes.get((back - ago) // 60) for ago in (45, 5)] == [0, 0], minutes
 
 
 def bad_canary(site: Site) -> None:
@@ -129,6 +131,7 @@ def wrong_advertise(site: Site) -> None:
     service = site.expect_unserved(site.wait_for_outage(), "owner_unreachable")
     assert {one["serving"]["peer"] for one in service["outages"]} == {wrong.name}, service
     assert service["traffic"]["errorsPerSecond"] > 0, service
+    assert [wrong.name in one["detail"] for one in service["findings"] if one["name"] == "REQUESTS_FAILING"] == [True]
     assert site.orders.has_logged("request abandoned", wrong.name)
     wrong.stop()
     site.expect_recovery("owner_unreachable")
@@ -174,6 +177,7 @@ def stop_on_purpose(site: Site) -> None:
     service = site.ask("services", "get", "orders")
     assert (service["health"], service["peers"]["dead"]) == ("stopped", 0), service
     assert site.ask("shards", "locate", "orders", KEYS[0])["serving"]["cause"] == "service_stopped"
+    assert "silent" not in site.mesh.cli("status") + site.mesh.cli("namespaces", "get", "orders")
     assert {status["health"] for _, _, status in site.statuses} == {"healthy"}
 
 

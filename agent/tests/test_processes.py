@@ -228,6 +228,27 @@ def test_frozen_service_loses_its_shards_under_the_default_check(service: Servic
     request(other.port, "/echo/k").json()
 
 
+def test_service_that_listens_but_never_answers_is_killed(service: Service) -> None:
+    service.create(1)
+    program = "import signal, socket; server = socket.create_server(('127.0.0.1', {port})); signal.pause()"
+    agent = service.start("a", "--health-timeout", "3s", command=[sys.executable, "-c", program])
+    service.wait_for_owners(agent)
+    assert (request(agent.port, "/echo/k").status, agent.process.wait(PATIENCE)) == (502, 1)
+    assert "it has answered no check and no request" in agent.log.read_text()
+
+
+def test_frozen_service_is_reported_until_it_continues(service: Service) -> None:
+    service.create(1)
+    agent = service.start("a")
+    pid = request(agent.port, "/echo/k").json()["pid"]
+    os.kill(pid, signal.SIGSTOP)
+    service.wait_for_finding("service_stalled")
+    wait_for(lambda: service.shards()[0].serving.state == v1.Serving.UNCERTAIN)
+    os.kill(pid, signal.SIGCONT)
+    wait_for(lambda: service.shards()[0].serving.state == v1.Serving.SERVED)
+    assert request(agent.port, "/echo/k").json()["pid"] == pid
+
+
 def test_service_that_completes_requests_lives_although_its_checks_wait(service: Service) -> None:
     service.create(1)
     (service.folder / "gate").touch()

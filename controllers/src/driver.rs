@@ -27,7 +27,7 @@ use crate::{
     rebalancer::{Rebalancer, RebalancerHandle},
     refusals::RefusalLog,
     retention::Retention,
-    serving::{QuorumGap, Serving},
+    serving::{Gaps, Serving},
     shards::Shards,
 };
 
@@ -89,7 +89,7 @@ struct SharedState {
     last_checkup: LastCheckup,
     heartbeats: HeartbeatTracker,
     rebalancer: RebalancerHandle,
-    quorum_gap: QuorumGap,
+    gaps: Gaps,
 }
 
 impl Running {
@@ -165,7 +165,7 @@ pub fn start(handle: Handle, config: Config) -> Running {
     let shared = SharedState {
         last_checkup: LastCheckup::default(),
         heartbeats,
-        quorum_gap: QuorumGap::default(),
+        gaps: Gaps::default(),
         rebalancer: RebalancerHandle::new(node.clone(), config.threads, tracker),
     };
     let driver = tokio::spawn(drive(node, config, board.clone(), shared.clone(), stop.clone()));
@@ -245,7 +245,7 @@ async fn drive(node: Node, config: Config, board: StatusBoard, shared: SharedSta
     own.spawn(config.refusals.clone().controller());
     own.spawn(LocalAlarms::default());
     own.spawn(Keys::new(config.signer.clone()));
-    let gaps = shared.quorum_gap.clone().follow(status.clone());
+    let gaps = shared.gaps.clone().follow(status.clone(), Arc::clone(&own.node.clock));
     let gaps = own.stop.clone().run_until_cancelled_owned(gaps);
     own.loops.spawn(async { gaps.await.unwrap_or_default() });
     let leads = |status: &raft::Status| status.is_leader().then_some(());
@@ -279,7 +279,7 @@ fn start_mesh_loops(group: &mut Group, config: &Config, shared: &SharedState) {
     group.spawn(Joins::new());
     group.spawn(Serving::new(
         shared.heartbeats.clone(),
-        shared.quorum_gap.clone(),
+        shared.gaps.clone(),
         config.threads,
     ));
     group.spawn(Checkpoint::new(config.checkpoints, config.signer.clone()));

@@ -225,6 +225,11 @@ impl Service {
     /// Waits until the process exits by itself or becomes unhealthy.
     pub async fn ending(&self) -> Ending {
         let mut states = self.state.subscribe();
+        let on_stall = |since| {
+            if let Some(serving) = self.custody.serving.get() {
+                serving.report_stall(None, since);
+            }
+        };
         loop {
             let (state, child) = (states.borrow_and_update().clone(), self.child.lock().clone());
             match (state, child) {
@@ -232,7 +237,7 @@ impl Service {
                 (State::Ready, Some(child)) => tokio::select! {
                     biased;
                     _ = states.changed() => {}
-                    ending = self.upstream.ending(&child) => return ending,
+                    ending = self.upstream.ending(&child, &on_stall) => return ending,
                 },
                 _ => drop(states.changed().await),
             }

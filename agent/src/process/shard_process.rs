@@ -126,9 +126,10 @@ impl ShardProcess {
             Ok(started) => started,
             Err(why) => return why,
         };
+        let on_stall = |since| self.member.serving().report_stall(Some(&self.shard.key), since);
         let ending = async {
             match upstream {
-                Some(upstream) => upstream.ending(&child).await,
+                Some(upstream) => upstream.ending(&child, &on_stall).await,
                 None => Ending::Exited(child.exited().await),
             }
         };

@@ -7,7 +7,7 @@ use tokio::time::{Instant, timeout};
 
 use super::child::Child;
 use crate::{
-    health::{HealthOptions, Progress, Sickness},
+    health::{HealthOptions, OnStall, Progress, Sickness},
     http::client::Client,
 };
 
@@ -57,15 +57,18 @@ impl Upstream {
                 return Err(format!("it is not healthy after {limit:?}: {why}"));
             }
         }
+        self.progress.reset();
         Ok(())
     }
 
     /// Waits until a started process exits or becomes unhealthy.
-    pub(super) async fn ending(&self, child: &Child) -> Ending {
+    pub(super) async fn ending(&self, child: &Child, on_stall: OnStall<'_>) -> Ending {
         tokio::select! {
             biased;
             code = child.exited() => Ending::Exited(code),
-            sickness = self.health.watch(&self.client, &self.address, &self.progress) => Ending::Sick(sickness),
+            sickness = self.health.watch(&self.client, &self.address, &self.progress, on_stall) => {
+                Ending::Sick(sickness)
+            }
         }
     }
 }

@@ -25,6 +25,7 @@ impl Serve for Option<Arc<dyn Upstreams + '_>> {
         let attempt = upstream.and_then(|upstream| Ok((upstream, call.attempt()?)));
         let (upstream, (mut head, body)) = attempt.inspect_err(|_| running.work.is_ended = true)?;
         running.announce(&mut head.headers);
+        upstream.progress.note_request();
         let exchange = Exchange::new(running, call, Some(Arc::clone(&upstream.progress)));
         let upgrade = call.upgrade();
         let send = async move { upstream.requests.send(&upstream.address, head, body).await };

@@ -46,11 +46,23 @@ async def test_lost_lease_has_a_cause_and_is_repeated_after_its_end(
             await sleep(69.75)
             wire.errors.clear()
         await sleep(9)
-        assert reported(wire) == "NO_LEASE [] lasted 60"
-        assert cause in wire.heartbeats[-1].obstacles[0].detail
+        assert reported(wire) == ("STALLED [] lasted 70, " if cause == "paused" else "") + "NO_LEASE [] lasted 60"
+        assert cause in wire.heartbeats[-1].obstacles[-1].detail
         await sleep(5)
     assert not reported(wire) and not wire.heartbeats[-1].HasField("requests") and not wire.has_failed
     assert caplog.text.count("lost its lease") == caplog.text.count("regained its lease") == 1
+
+
+@virtual
+async def test_shard_that_waits_for_its_old_stop_continues_the_outage(wire: FakeWire, listener: Recorder) -> None:
+    wire.put(owned(8))
+    listener.script = {"stop 8": 3.5}
+    async with await join(listener):
+        clock().now += 12
+        await sleep(1.5)
+        assert reported(wire).endswith("NO_LEASE [] lasted 2, STARTING [8] for 0")
+        await sleep(3)
+        assert reported(wire).endswith("STARTING [8] lasted 2")
 
 
 @virtual

@@ -244,6 +244,10 @@ impl HeartbeatTracker {
         self.0.lock().live = live;
     }
 
+    pub(crate) fn longest_lease_ms(&self) -> Option<u64> {
+        self.0.lock().table.as_ref().map(Table::longest_lease_ms)
+    }
+
     pub(crate) fn are_leases_paused(&self) -> bool {
         self.0.lock().table.as_ref().is_some_and(Table::is_paused)
     }

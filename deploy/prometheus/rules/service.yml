@@ -49,7 +49,7 @@ groups:
           description: Restart no peer. Run `mesh status`, and find out if the nodes' disks were restored from snapshots.
           runbook: docs/runbooks/read-the-status.md#meshkitrolledback
       - alert: MeshKitMassSilence
-        expr: max by (job, service, namespace) (meshkit_finding{name="MASS_SILENCE"})
+        expr: max by (job, service, namespace) (meshkit_finding{name="MASS_SILENCE", severity="critical"})
         for: 30s
         labels:
           severity: critical
@@ -66,6 +66,15 @@ groups:
           summary: A service's own code fails for some shards, its processes keep dying, or two of them share an endpoint.
           description: Run `mesh status` to see the shards, the peers and the service's error.
           runbook: docs/runbooks/read-the-status.md#meshkitservicefails
+      - alert: MeshKitShardsInterrupted
+        expr: max by (job, service, namespace) (meshkit_finding{name="SHARDS_INTERRUPTED"})
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: The mesh has not known for two minutes whether some shards are served.
+          description: Run `mesh status`, which names the owners and the cause.
+          runbook: docs/runbooks/read-the-status.md#meshkitshardsinterrupted
       - alert: MeshKitShardsUnconfirmed
         expr: max by (job, service, namespace) (meshkit_finding{name="SHARDS_UNCONFIRMED"})
         for: 10m

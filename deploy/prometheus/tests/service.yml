@@ -39,6 +39,24 @@ tests:
         eval_time: 90s
         exp_samples: []
 
+  - name: silent owners that may still serve raise only a warning, after two minutes
+    interval: 15s
+    input_series:
+      - series: 'meshkit_finding{job="mesh", instance="a1", service="carts", name="SHARDS_INTERRUPTED", severity="warning"}'
+        values: 1x9 stale
+      - series: 'meshkit_finding{job="mesh", instance="a1", service="carts", name="MASS_SILENCE", severity="warning"}'
+        values: 1x9 stale
+    promql_expr_test:
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 105s
+        exp_samples: []
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 2m
+        exp_samples: [{labels: '{alertname="MeshKitShardsInterrupted", job="mesh", service="carts"}', value: 1}]
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 3m
+        exp_samples: []
+
   - name: a rollback fires at once
     interval: 15s
     input_series:

@@ -19,7 +19,7 @@ pub struct HeartbeatState {
     /// True if `ready_since_ms` is a return after it was about to stop.
     pub returned: bool,
     /// Number of consecutive timely heartbeats. Heartbeats that arrive faster than the shortest interval count as one.
-    pub(super) steady: u32,
+    pub steady: u32,
     /// Mesh time of the last counted heartbeat.
     pub(super) counted_ms: u64,
     /// The sender's [`super::ReplicatedHealth::joined`].

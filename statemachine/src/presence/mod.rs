@@ -442,6 +442,12 @@ impl Table {
             && (self.outstanding.has_lost || self.leases_expired(stored.since_ms, now_ms) || is_planted("hasty-death"))
     }
 
+    /// Returns the longest lease that any leader may have granted.
+    #[must_use]
+    pub fn longest_lease_ms(&self) -> u64 {
+        self.outstanding.longest_ms
+    }
+
     /// Returns the time after which any lease has expired, even one that was granted under earlier settings.
     #[must_use]
     pub fn longest_expiry_ms(&self) -> u64 {

@@ -94,6 +94,8 @@ pub enum ObstacleKind {
     Draining,
     /// A move waits, and new requests wait too.
     Holding,
+    /// Its process or its service answers nothing, but may only be busy.
+    Stalled,
 }
 
 /// Something that keeps clients from keys or delays a move, and that only a peer can see.

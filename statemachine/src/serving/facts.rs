@@ -2,7 +2,7 @@
 
 use statemachine_rules::is_planted;
 
-use super::outage::{Outage, State};
+use super::outage::{GAP_MS, Outage, State};
 use crate::{
     presence::Terms,
     record::{
@@ -77,10 +77,26 @@ impl<'a> Facts<'a> {
         times
     }
 
+    /// Returns the start of an obstacle of the owner that ended at about this time.
+    pub(super) fn start_before(&self, at_ms: u64) -> Option<u64> {
+        let is_adjacent = |entry: &&Observation| {
+            entry.since_ms < at_ms
+                && entry
+                    .until_ms
+                    .is_some_and(|until_ms| until_ms.abs_diff(at_ms) <= GAP_MS)
+        };
+        let own = self
+            .entries()
+            .filter(|entry| entry.owner.is_some() && entry.is_certain && entry.cause != Cause::Draining);
+        own.filter(is_adjacent).map(|entry| entry.since_ms).min()
+    }
+
     fn of_owned(&self, owner: &Peer, at_ms: u64) -> Option<Outage> {
         let recorded = self.of_owner(owner, at_ms).or_else(|| self.of_move(at_ms));
         let observed = self.running(at_ms).filter_map(|entry| self.of_entry(entry, owner));
-        recorded.into_iter().chain(observed).reduce(|one, other| {
+        // A doubt about an owner's silence explains less than any other cause.
+        let (doubts, observed): (Vec<_>, Vec<_>) = observed.partition(|one| one.cause == Cause::OwnerSilent);
+        let known = recorded.into_iter().chain(observed).reduce(|one, other| {
             let (first, second) = if one.cause < other.cause {
                 (one, other)
             } else {
@@ -94,7 +110,8 @@ impl<'a> Facts<'a> {
                     ..first
                 },
             }
-        })
+        });
+        known.or(doubts.into_iter().next())
     }
 
     fn of_owner(&self, owner: &Peer, at_ms: u64) -> Option<Outage> {
@@ -119,7 +136,9 @@ impl<'a> Facts<'a> {
             _ if recovery.has_crashed => self.found(State::Unserved, or_loop(Cause::OwnerCrashed), changed_ms),
             (Health::Suspect | Health::Dead, _) => {
                 let (heard_ms, expiry_ms) = self.silence(owner);
-                let has_expired = owner.health == Health::Dead || at_ms >= expiry_ms;
+                // The leader knows of leases that are longer than the present setting.
+                let is_doubted = self.running(at_ms).any(|entry| entry.cause == Cause::OwnerSilent);
+                let has_expired = owner.health == Health::Dead || (at_ms >= expiry_ms && !is_doubted);
                 match has_expired && self.namespace.ownership == Ownership::Exclusive {
                     true => self.found(State::Unserved, Cause::OwnerSilent, heard_ms),
                     false => self.found(State::Uncertain, Cause::OwnerSilent, heard_ms),
@@ -150,6 +169,7 @@ impl<'a> Facts<'a> {
         let is_served = self.running(at_ms).any(|entry| entry.cause == Cause::Draining);
         let since_ms = self
             .ended_ms(Cause::Draining, at_ms)
+            .max(self.ended_ms(Cause::Unwatched, at_ms))
             .max(self.shard.meta.changed_wall_ms);
         // A peer's report has the exact start.
         let is_reported = self.running(at_ms).any(|entry| entry.cause == Cause::Moving);

@@ -82,6 +82,15 @@ impl<'a> Judge<'a> {
         facts.outage(self.now_ms)
     }
 
+    /// Returns the start of an outage, including the obstacles that led up to it. A leader may learn of those afterwards.
+    pub(super) fn unbroken_since_ms(&self, shard: &Shard, outage: &Outage) -> u64 {
+        let facts = self.facts(shard).filter(|_| outage.cause != Cause::Moving);
+        let earlier = |since_ms: &u64| facts?.start_before(*since_ms);
+        std::iter::successors(Some(outage.since_ms), earlier)
+            .last()
+            .unwrap_or(outage.since_ms)
+    }
+
     /// Returns each owned, enabled shard that may have an outage. Of the owners that are not alive, it reads those that
     /// are `wanted`.
     pub(super) fn candidates(&self, wanted: impl Fn(&Peer) -> bool) -> Vec<&'a Shard> {

@@ -7,6 +7,7 @@
 
 mod facts;
 mod judge;
+mod merge;
 mod observer;
 mod outage;
 mod reported;

@@ -5,6 +5,7 @@ use std::{collections::BTreeMap, mem, sync::Arc};
 use super::{
     LEVEL,
     judge::Judge,
+    merge::{ENDED_KEPT_MS, TOLERANCE_MS, kept_around, merge},
     outage::{Outage, State},
     reported::{Entries, Reader, Resumption, evidence_of},
     tracks::{Evidence, Sighting, Tracks, is_relapse, remember},
@@ -17,14 +18,8 @@ use crate::{
     record::{Cause, Health, Namespace, Observation, Observations, Ownership, PastOutage, Peer, Shard, ShardId},
 };
 
-/// Two reports of one time differ by less than this, unless a clock has jumped.
-const TOLERANCE_MS: u64 = 2_000;
 /// No ordinary election takes longer.
 const ELECTION_MS: u64 = 3_000;
-/// An ended observation is kept for this time, so that it is written and its repetitions are recognised.
-const ENDED_KEPT_MS: u64 = 30_000;
-/// The most ended observations that are kept for one owner.
-const ENDED_MAX: usize = 32;
 /// The shortest time between two writes of a namespace's record.
 const WRITE_GAP_MS: u64 = 2_000;
 /// The time between its writes after a burst of [`WRITE_BURST`].
@@ -44,10 +39,14 @@ pub struct Input<'a> {
     pub ahead: &'a PeersAhead,
     /// True during the pause of leases.
     pub is_paused: bool,
+    /// The longest lease that a peer may hold. It exceeds the setting for a while after that is lowered.
+    pub longest_lease_ms: u64,
     /// The length of a time without a working leader that has ended since the last pass, or 0.
     pub leaderless_ms: u64,
-    /// Set if this node has started during that time: the wall time of the last commit before, when it may have begun.
-    pub restarted_after_ms: Option<u64>,
+    /// True if this node has just started, or was just paused.
+    pub was_absent: bool,
+    /// The wall time since which no leader has lasted. After a restart, that of the last commit before.
+    pub unsettled_ms: u64,
     /// The time.
     pub now: Stamp,
 }
@@ -55,8 +54,7 @@ pub struct Input<'a> {
 impl Input<'_> {
     /// Returns the part of the time without a leader in which no peer had a lease.
     fn expired_ms(&self) -> u64 {
-        self.leaderless_ms
-            .saturating_sub(self.mesh.settings().presence_lease_ms)
+        self.leaderless_ms.saturating_sub(self.longest_lease_ms)
     }
 
     /// Converts a recent mesh time of this leader.
@@ -70,6 +68,10 @@ impl Input<'_> {
 /// The result of the leader's last pass. Unlike the replicated records, it is neither delayed nor shortened.
 #[derive(Debug, Default, Clone)]
 pub struct Live {
+    /// The time of the pass.
+    pub at_ms: u64,
+    /// True while a live peer has not reported since a long time without a leader.
+    pub has_unheard: bool,
     pub(super) observed: BTreeMap<NamespaceId, Observations>,
     /// The latest heartbeats with an obstacle.
     obstructed: Reports,
@@ -132,6 +134,7 @@ impl Observer {
         let resumption = mem::take(&mut self.resumption);
         let mut reader = Reader::new(input, &resumption);
         let has_unheard = reader.read_unheard();
+        reader.read_longer_leases();
         self.live.obstructed.clear();
         // Both are in order of id.
         let mut peers = mesh.peers_after(None).peekable();
@@ -155,11 +158,12 @@ impl Observer {
                 entries.entry(id).or_default().push(doubt);
             }
         }
-        self.update_entries(input, entries);
+        self.update_entries(input, &resumption, entries);
         let sightings = self.sight(input, reader.failed_starts);
         self.resumption = resumption;
         self.resumption.unheard.take_if(|_| !has_unheard);
         self.update_tracks(input, sightings);
+        (self.live.at_ms, self.live.has_unheard) = (now.wall_ms, has_unheard);
         self.live.clone()
     }
 
@@ -189,25 +193,30 @@ impl Observer {
         writes.take(WRITES_MAX).collect()
     }
 
+    /// Returns true if the next pass ends a time without observations. Only that one reads [`Input::unsettled_ms`].
+    #[must_use]
+    pub fn resumes_after(&self, leaderless_ms: u64) -> bool {
+        self.last.is_none() || leaderless_ms > 0
+    }
+
     fn follow_time(&mut self, input: &Input<'_>) {
+        let resumes = self.resumes_after(input.leaderless_ms);
         let (now, last) = (input.now, self.last.replace(input.now));
-        if last.is_none() || input.leaderless_ms > 0 {
+        if resumes {
             let lost_ms = now.wall_ms.saturating_sub(input.leaderless_ms);
             let silent = input.mesh.peers_after(None).filter(|peer| {
                 matches!(peer.health, Health::Suspect | Health::Dead) && peer.meta.changed_wall_ms <= lost_ms
             });
             let expired_ms = input.expired_ms();
-            let is_long = expired_ms > 0 || input.restarted_after_ms.is_some() || input.leaderless_ms > ELECTION_MS;
-            if is_long {
-                let since_ms = input.restarted_after_ms.unwrap_or(lost_ms);
-                self.unwatched = Some(Unwatched::new(input.mesh, since_ms, now.wall_ms));
-            }
+            let is_long = expired_ms > 0 || input.was_absent || input.leaderless_ms > ELECTION_MS;
+            self.unwatched = Some(Unwatched::new(input, is_long));
+            let down = Observation {
+                is_certain: expired_ms > 0,
+                ..Observation::new(Cause::ControlPlaneDown, now.wall_ms.saturating_sub(expired_ms))
+            };
             self.resumption = Resumption {
                 at_ms: now.mesh_time_ms.saturating_sub(input.leaderless_ms.min(TOLERANCE_MS)),
-                unheard: is_long.then(|| Observation {
-                    is_certain: expired_ms > 0,
-                    ..Observation::new(Cause::ControlPlaneDown, now.wall_ms.saturating_sub(expired_ms))
-                }),
+                unheard: is_long.then_some(down).or(self.resumption.unheard.take()),
                 until_ms: now.wall_ms + TOLERANCE_MS,
                 silent: silent.map(|peer| peer.id.clone()).collect(),
             };
@@ -265,16 +274,27 @@ impl Observer {
         }
     }
 
-    fn update_entries(&mut self, input: &Input<'_>, mut reported: Entries) {
+    fn update_entries(&mut self, input: &Input<'_>, resumption: &Resumption, mut reported: Entries) {
         let Input { mesh, now, .. } = *input;
         let is_new_leader = now.mesh_time_ms < self.began_ms + mesh.settings().presence_suspect_after_ms;
-        // Its reporter may not have found this leader yet.
-        let is_awaited = |entry: &Observation| {
-            let is_unheard = entry
+        let lost_ms = self.unwatched.as_ref().map_or(now.wall_ms, |one| one.lost_ms);
+        let has_resumed = self.unwatched.as_ref().is_some_and(|one| one.until_ms == now.wall_ms);
+        let end_ms = |entry: &Observation| {
+            let heartbeat = entry
                 .owner
                 .as_ref()
-                .is_some_and(|owner| !input.reports.contains_key(owner));
-            is_new_leader && (is_unheard || matches!(entry.cause, Cause::OwnerUnreachable | Cause::RolledBack))
+                .map(|owner| input.reports.get(owner).map(Arc::as_ref));
+            // It has ended at an unknown time while no leader watched.
+            let is_outdated = heartbeat.map_or(has_resumed && entry.cause == Cause::LeasesPaused, |one| {
+                resumption.is_outdated(one)
+            });
+            if is_outdated && entry.since_ms < lost_ms {
+                return Some(lost_ms);
+            }
+            // Its reporter may not have found this leader yet.
+            let is_awaited =
+                matches!(heartbeat, Some(None)) || matches!(entry.cause, Cause::OwnerUnreachable | Cause::RolledBack);
+            (!(is_new_leader && is_awaited)).then_some(now.wall_ms)
         };
         for (namespace, memory) in mesh.namespaces_after(None).zip(self.namespaces.values_mut()) {
             let (id, before) = (&namespace.id, self.live.observed.get(&namespace.id));
@@ -290,7 +310,7 @@ impl Observer {
                 .or_insert_with(|| Observations::new(id.clone()));
             let others;
             (memory.relapses, others) = mem::take(&mut observed.entries).into_iter().partition(is_relapse);
-            observed.entries = merge(others, current, is_awaited, now.wall_ms);
+            observed.entries = merge(others, current, end_ms, kept_around(lost_ms, now.wall_ms));
             observed.starts.clear();
             // No pass saw these while they lasted.
             for entry in &observed.entries {
@@ -350,7 +370,7 @@ impl Observer {
             if mesh.is_braked(&shard.id, now.mesh_time_ms) {
                 outage.cause = Cause::CrashLoop;
             }
-            outage.since_ms = outage.since_ms.max(self.jumped_ms);
+            outage.since_ms = judge.unbroken_since_ms(shard, &outage).max(self.jumped_ms);
             let sighting = Sighting {
                 range,
                 epoch: shard.epoch,
@@ -370,7 +390,7 @@ impl Observer {
             }
             let evidence = |hash, since_ms| {
                 let shard = mesh.shard_at(namespace, hash);
-                shard.map_or(Evidence::Missing, |shard| {
+                shard.map_or(Evidence::Heartbeat, |shard| {
                     evidence_of(input, &self.meters, shard, since_ms)
                 })
             };
@@ -380,9 +400,12 @@ impl Observer {
                 .entry(id.clone())
                 .or_insert_with(|| Observations::new(id.clone()));
             let relapses = memory.tracks.advance(sightings, observed, evidence, now_ms);
-            observed
-                .entries
-                .extend(merge(mem::take(&mut memory.relapses), relapses, |_| false, now_ms));
+            observed.entries.extend(merge(
+                mem::take(&mut memory.relapses),
+                relapses,
+                |_| Some(now_ms),
+                kept_around(now_ms, now_ms),
+            ));
             observed.entries.sort();
         }
     }
@@ -417,66 +440,4 @@ fn own_entries(input: &Input<'_>, namespace: &Namespace, before: Option<&Observa
         });
     }
     entries
-}
-
-/// Returns true if both describe one event.
-fn is_repetition(old: &Observation, new: &Observation) -> bool {
-    // A later leader would blame the control plane for any lease that expired before its time.
-    let is_lease = |entry: &Observation| matches!(entry.cause, Cause::ControlPlaneDown | Cause::LeaseExpired);
-    (old.cause == new.cause || (is_lease(old) && is_lease(new)))
-        // A leaving peer reports no age.
-        && (old.since_ms.abs_diff(new.since_ms) < TOLERANCE_MS || new.cause == Cause::OwnerLeft)
-        && old.until_ms.is_none_or(|until_ms| new.since_ms < until_ms)
-        && (new.keys.is_empty() || new.keys.iter().any(|(first, last)| old.touches(*first, *last)))
-}
-
-/// Continues the sorted entries of the last pass. A repeated one keeps its times and words, so that it causes no write.
-/// One that is neither repeated nor awaited ends now.
-fn merge(
-    before: Vec<Observation>,
-    mut current: Vec<Observation>,
-    is_awaited: impl Fn(&Observation) -> bool,
-    now_ms: u64,
-) -> Vec<Observation> {
-    let mut is_repeated = vec![false; before.len()];
-    for new in &mut current {
-        let first = before.partition_point(|old| old.owner < new.owner);
-        let same_owner = (first..)
-            .zip(&before[first..])
-            .take_while(|(_, old)| old.owner == new.owner);
-        let repeated = same_owner.filter(|(_, old)| is_repetition(old, new));
-        if let Some((index, old)) = repeated.min_by_key(|(_, old)| old.since_ms.abs_diff(new.since_ms)) {
-            is_repeated[index] = true;
-            (new.cause, new.since_ms) = (old.cause, old.since_ms);
-            new.note.clone_from(&old.note);
-            if old
-                .until_ms
-                .zip(new.until_ms)
-                .is_some_and(|(old, new)| old.abs_diff(new) < TOLERANCE_MS)
-            {
-                new.until_ms = old.until_ms;
-            }
-        }
-    }
-    let mut kept = BTreeMap::<_, usize>::new();
-    for (mut old, _) in before
-        .into_iter()
-        .zip(is_repeated)
-        .rev()
-        .filter(|(_, is_repeated)| !is_repeated)
-    {
-        old.until_ms = old.until_ms.or((!is_awaited(&old)).then_some(now_ms));
-        let count = kept.entry(old.owner.clone()).or_default();
-        if *count < ENDED_MAX
-            && old
-                .until_ms
-                .is_none_or(|until_ms| now_ms.abs_diff(until_ms) < ENDED_KEPT_MS)
-        {
-            *count += 1;
-            current.push(old);
-        }
-    }
-    current.sort();
-    current.dedup();
-    current
 }

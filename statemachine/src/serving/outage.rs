@@ -10,6 +10,8 @@ use crate::{
 
 /// An outage of this length is critical, and is remembered after its end.
 pub const LONG_MS: u64 = 10_000;
+/// Outages with a shorter gap are one, unless the second is a move.
+pub(super) const GAP_MS: u64 = 1_000;
 /// No ordinary move or restart takes this long.
 const NOTABLE_MS: u64 = 5_000;
 /// The time that the repair of a dead peer's shards may take.
@@ -66,7 +68,7 @@ impl Outage {
         let limit_ms = match (self.state, self.cause) {
             (_, Cause::Moving) if is_planted("alarming-move") => return true,
             // A new service needs time for its first start.
-            (State::Uncertain, Cause::OwnerSilent | Cause::Moving) | (_, Cause::NoOwner) => grace_ms(settings),
+            (State::Uncertain, Cause::Moving) | (_, Cause::NoOwner) => grace_ms(settings),
             (State::Stopped | State::Uncertain, _) => return false,
             // The owner may have served until its lease expired.
             (State::Unserved, Cause::OwnerSilent) => {
@@ -96,12 +98,14 @@ impl Outage {
                 format!("{peer} has not been heard since the control plane returned")
             }
             Cause::ControlPlaneDown => format!("the control plane was down, so {peer} lost its lease"),
+            Cause::Unwatched => format!("the control plane was down, and {peer} was not heard afterwards"),
             Cause::LeaseExpired => format!("{peer} could not renew its lease"),
             Cause::StartFailed => "its start failed".to_owned(),
             Cause::Starting if self.state == State::Uncertain => format!("{peer} has not confirmed its start"),
             Cause::Starting => format!("{peer} is starting"),
             Cause::RequestsFail => format!("requests fail on {peer}"),
             Cause::OwnerUnreachable => format!("{peer} is unreachable"),
+            Cause::ServiceStalled => format!("{peer} has stalled"),
             Cause::Moving | Cause::Draining => format!("its move waits for {peer} to stop"),
             Cause::NoHeartbeats => format!("{peer} has never sent a heartbeat"),
         };

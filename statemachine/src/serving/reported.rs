@@ -17,6 +17,8 @@ const RECENT_MS: u64 = 5_000;
 const SURVIVED_MS: u64 = 1_000;
 /// A peer reports only obstacles that have lasted this long.
 const REPORTED_AFTER_MS: u64 = 1_000;
+/// A suspicion that is less late is not worth a write.
+const LATE_SUSPICION_MS: u64 = 2_000;
 
 /// The observations of each namespace.
 pub(super) type Entries = BTreeMap<NamespaceId, Vec<Observation>>;
@@ -30,8 +32,15 @@ pub(super) struct Resumption {
     pub silent: BTreeSet<PeerId>,
     /// Its mesh time.
     pub at_ms: u64,
-    /// Applies to each live peer until its next heartbeat, if the leases may have expired.
+    /// Applies to each live peer until its second heartbeat, if the leases may have expired.
     pub unheard: Option<Observation>,
+}
+
+impl Resumption {
+    /// Returns true if a peer has not reported since a long time without a leader, so that its obstacles may have ended.
+    pub fn is_outdated(&self, heartbeat: Option<&HeartbeatState>) -> bool {
+        self.unheard.is_some() && heartbeat.is_none_or(|state| state.last_ms < self.at_ms)
+    }
 }
 
 /// Sorts ranges of hashes, and joins adjacent ones.
@@ -46,6 +55,10 @@ pub(super) fn join_ranges(keys: &mut Vec<(u64, u64)>) {
     });
 }
 
+fn needs_lease(namespace: &Namespace) -> bool {
+    namespace.ownership == Ownership::Exclusive
+}
+
 /// Returns a peer's words with its name, within the limit of a note.
 fn quote(peer: &PeerId, words: &str) -> String {
     format!("{peer} reports: {words}")
@@ -56,22 +69,18 @@ fn quote(peer: &PeerId, words: &str) -> String {
 
 /// Returns the evidence from an owner's heartbeats that it has served a shard since a time.
 pub(super) fn evidence_of(input: &Input<'_>, meters: &Meters, shard: &Shard, since_ms: u64) -> Evidence {
-    let Some((owner, heartbeat)) = shard
-        .owner
-        .as_ref()
-        .and_then(|owner| input.reports.get_key_value(owner))
-    else {
+    let is_alive = |id: &&PeerId| input.mesh.peer(id).is_some_and(|peer| peer.health == Health::Alive);
+    let Some(owner) = shard.owner.as_ref().filter(is_alive) else {
+        return Evidence::Heartbeat;
+    };
+    let Some(heartbeat) = input.reports.get(owner) else {
         return Evidence::Missing;
     };
     let is_after = |at_ms: u64| input.wall_ms_of(heartbeat.last_ms) >= at_ms + REPORTED_AFTER_MS;
     // A peer that reports no view sends 0.
     let lacks_shard = (1..shard.meta.changed.revision.0).contains(&heartbeat.report.seen_revision.0);
     match lacks_shard {
-        true if is_after(shard.meta.changed_wall_ms)
-            && input.mesh.peer(owner).is_some_and(|peer| peer.health == Health::Alive) =>
-        {
-            Evidence::Lagging
-        }
+        true if is_after(shard.meta.changed_wall_ms) => Evidence::Lagging,
         false if input.wall_ms_of(meters.answered_ms(owner)) > since_ms => Evidence::Success,
         false if is_after(since_ms) => Evidence::Heartbeat,
         _ => Evidence::Missing,
@@ -112,7 +121,23 @@ impl<'a> Reader<'a> {
         let (mesh, report) = (self.input.mesh, &heartbeat.report);
         let is_recent = heartbeat.last_ms + RECENT_MS > self.input.now.mesh_time_ms;
         let is_present = peer.health == Health::Alive || (peer.health == Health::Suspect && is_recent);
-        if !is_present || is_planted("ignored-obstacles") {
+        let heard_ms = self.input.wall_ms_of(heartbeat.last_ms);
+        let is_newly_suspect =
+            peer.health == Health::Suspect && peer.health_since_ms + RECENT_MS > self.input.now.mesh_time_ms;
+        // A leader that stalls or is strained suspects a peer later than its record implies.
+        let implied_ms = peer
+            .meta
+            .changed_wall_ms
+            .saturating_sub(mesh.settings().presence_suspect_after_ms);
+        if is_newly_suspect && heard_ms + LATE_SUSPICION_MS <= implied_ms {
+            let doubt = Observation {
+                until_ms: Some(peer.meta.changed_wall_ms),
+                is_certain: false,
+                ..Observation::new(Cause::OwnerSilent, heard_ms)
+            };
+            self.add_to_owned(&peer.id, &doubt, |_| true);
+        }
+        if !is_present || self.resumption.is_outdated(Some(heartbeat)) || is_planted("ignored-obstacles") {
             return;
         }
         for failure in report
@@ -127,19 +152,12 @@ impl<'a> Reader<'a> {
                 self.failed_starts.insert(&failure.id, quote(&peer.id, &failure.error));
             }
         }
-        let heard_ms = self.input.wall_ms_of(heartbeat.last_ms);
         if report.condition == Condition::Leaving {
             let entry = Observation {
-                owner: Some(peer.id.clone()),
                 note: "its process is still stopping".to_owned(),
                 ..Observation::new(Cause::OwnerLeft, heard_ms)
             };
-            for namespace in mesh.owned_namespaces(&peer.id) {
-                self.entries
-                    .entry(namespace.id.clone())
-                    .or_default()
-                    .push(entry.clone());
-            }
+            self.add_to_owned(&peer.id, &entry, |_| true);
         }
         for obstacle in &report.obstacles {
             let since_ms = heard_ms.saturating_sub(obstacle.age_ms);
@@ -148,6 +166,7 @@ impl<'a> Reader<'a> {
                 until_ms: obstacle
                     .lasted_ms
                     .map(|lasted_ms| since_ms.saturating_add(lasted_ms).min(heard_ms)),
+                is_certain: obstacle.kind != ObstacleKind::Stalled,
                 note: obstacle.detail.clone(),
                 ..Observation::new(self.cause_of(&peer.id, &obstacle.kind, since_ms), since_ms)
             };
@@ -171,25 +190,54 @@ impl<'a> Reader<'a> {
             return false;
         };
         let at_ms = self.resumption.at_ms;
-        let is_unheard = |id: &PeerId| reports.get(id).is_none_or(|state| state.last_ms < at_ms);
+        // A peer repeats an unanswered heartbeat as it is, so the first one may predate the loss of its lease.
+        let is_unheard = |id: &PeerId| {
+            reports
+                .get(id)
+                .is_none_or(|state| state.last_ms < at_ms || state.steady < 2)
+        };
         let mut has_any = false;
         for peer in mesh
             .peers_after(None)
             .filter(|peer| peer.health == Health::Alive && is_unheard(&peer.id))
         {
             has_any = true;
-            for namespace in mesh
-                .owned_namespaces(&peer.id)
-                .filter(|one| one.ownership == Ownership::Exclusive)
-            {
-                let entry = Observation {
-                    owner: Some(peer.id.clone()),
-                    ..entry.clone()
-                };
-                self.entries.entry(namespace.id.clone()).or_default().push(entry);
-            }
+            self.add_to_owned(&peer.id, entry, needs_lease);
         }
         has_any
+    }
+
+    /// Adds a doubt for each suspect peer whose lease may be from before the setting was lowered.
+    pub fn read_longer_leases(&mut self) {
+        let Input {
+            mesh,
+            longest_lease_ms,
+            now,
+            ..
+        } = *self.input;
+        if longest_lease_ms <= mesh.settings().presence_lease_ms {
+            return;
+        }
+        for peer in mesh.peers_after(None).filter(|peer| peer.health == Health::Suspect) {
+            let lease_ms = longest_lease_ms.min(peer.recovery().lease_ms.unwrap_or(u64::MAX));
+            if now.mesh_time_ms < peer.health_since_ms + lease_ms {
+                let doubt = Observation {
+                    is_certain: false,
+                    ..Observation::new(Cause::OwnerSilent, peer.meta.changed_wall_ms)
+                };
+                self.add_to_owned(&peer.id, &doubt, needs_lease);
+            }
+        }
+    }
+
+    /// Adds an observation of a peer to the `wanted` namespaces in which it owns shards.
+    fn add_to_owned(&mut self, peer: &PeerId, entry: &Observation, wanted: fn(&Namespace) -> bool) {
+        for namespace in self.input.mesh.owned_namespaces(peer).filter(|one| wanted(one)) {
+            self.entries.entry(namespace.id.clone()).or_default().push(Observation {
+                owner: Some(peer.clone()),
+                ..entry.clone()
+            });
+        }
     }
 
     fn cause_of(&self, peer: &PeerId, kind: &ObstacleKind, since_ms: u64) -> Cause {
@@ -202,6 +250,7 @@ impl<'a> Reader<'a> {
             ObstacleKind::Unreachable(_) => Cause::OwnerUnreachable,
             ObstacleKind::Draining => Cause::Draining,
             ObstacleKind::Holding => Cause::Moving,
+            ObstacleKind::Stalled => Cause::ServiceStalled,
         }
     }
 

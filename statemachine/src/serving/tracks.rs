@@ -8,15 +8,13 @@ use std::collections::BTreeMap;
 use statemachine_rules::is_planted;
 
 use super::{
-    outage::{LONG_MS, Outage, State},
+    outage::{GAP_MS, LONG_MS, Outage, State},
     reported::join_ranges,
 };
 use crate::record::{Cause, HashRange, Observation, Observations, OutageStart, PastOutage};
 
 /// An owner that reports no trouble for this long has recovered.
 const PROBATION_MS: u64 = 5_000;
-/// Outages with a shorter gap are one, unless the second is a move.
-const GAP_MS: u64 = 1_000;
 /// After this time without an owner, the next one must confirm its start.
 const DOUBT_AFTER_MS: u64 = 8_000;
 
@@ -26,7 +24,7 @@ pub(super) enum Evidence {
     /// Its view lacks the shard's last change.
     Lagging,
     Missing,
-    /// It has sent a heartbeat that would have named a slow start.
+    /// It has sent a heartbeat that would have named a slow start, or none can be expected.
     Heartbeat,
     /// It has reported a successful request.
     Success,
@@ -94,9 +92,12 @@ impl Track {
         }
     }
 
+    /// A doubt ends only with evidence.
     fn is_over(&self, now_ms: u64) -> bool {
-        self.served_ms
-            .is_some_and(|served_ms| now_ms >= served_ms + PROBATION_MS)
+        self.relapse.as_ref().is_none_or(|relapse| relapse.is_certain)
+            && self
+                .served_ms
+                .is_some_and(|served_ms| now_ms >= served_ms + PROBATION_MS)
     }
 
     fn next(before: Option<&Self>, Sighting { range, epoch, outage }: Sighting, now_ms: u64) -> Self {
@@ -153,7 +154,15 @@ impl Track {
         }
         // Reported times vary a little with each heartbeat.
         if since_ms + GAP_MS < track.start.since_ms {
-            track.start = start;
+            let cause = if cause.is_part_of_move() {
+                track.start.cause
+            } else {
+                cause
+            };
+            track.start = OutageStart { cause, ..start };
+        }
+        if track.start.cause.is_part_of_move() && !cause.is_part_of_move() {
+            track.start.cause = cause;
         }
         track.start.keys = start.keys;
         track.was_unserved |= outage.state == State::Unserved;
@@ -169,26 +178,25 @@ impl Tracks {
     /// `alive_ms` returns the time from which a hash has had its live owner.
     pub fn inherit(stored: &Observations, alive_ms: impl Fn(u64) -> Option<u64>) -> Self {
         let track = |start: &OutageStart| {
-            let mut relapses = stored
+            let (first, last) = start.keys;
+            let running = stored
                 .entries
                 .iter()
-                .filter(|one| is_relapse(one) && one.until_ms.is_none());
-            let relapse = relapses.find(|one| one.touches(start.keys.0, start.keys.1));
-            let relapse = relapse.map(|one| Observation {
+                .filter(|one| one.until_ms.is_none() && one.touches(first, last));
+            let relapse = running.clone().find(|one| is_relapse(one)).map(|one| Observation {
                 keys: Vec::new(),
                 ..one.clone()
             });
-            (
-                start.keys.1,
-                Track {
-                    served_ms: relapse
-                        .as_ref()
-                        .filter(|one| one.cause == Cause::CrashLoop || !one.is_certain)
-                        .and(alive_ms(start.keys.0)),
-                    relapse,
-                    ..Track::new(*start)
-                },
-            )
+            let is_obstructed = running
+                .clone()
+                .any(|one| matches!(one.cause, Cause::Starting | Cause::RequestsFail) && !is_relapse(one));
+            let is_on_probation = relapse.is_some() && !is_obstructed;
+            let track = Track {
+                served_ms: alive_ms(first).filter(|_| is_on_probation),
+                relapse,
+                ..Track::new(*start)
+            };
+            (last, track)
         };
         Self(stored.starts.iter().map(track).collect())
     }

@@ -2,50 +2,101 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::observer::Input;
 use crate::{
     MeshState, NamespaceId, PeerId,
     presence::Reports,
-    record::{Cause, Health, Observation},
+    record::{Cause, Health, Observation, Peer},
 };
 
 /// A namespace's doubts wait until only this many are left, so that they displace no other observation.
 const OWNERS_MAX: usize = 16;
 
-/// One time without a leader.
+/// One time in which no leader lasted long enough to notice a silent peer.
 #[derive(Debug)]
 pub(super) struct Unwatched {
     since_ms: u64,
+    /// The time at which the last leader was lost. A process that has joined since is a successor.
+    pub lost_ms: u64,
     pub until_ms: u64,
-    /// The owners of that time.
+    /// False for an ordinary election, which is worth a write only if an owner is gone.
+    is_long: bool,
+    /// The possible owners of that time.
     owners: BTreeMap<NamespaceId, BTreeSet<PeerId>>,
-    /// The owners whose process of that time has sent a heartbeat since.
+    /// The owners whose process of that time has reported since.
     survivors: BTreeSet<PeerId>,
 }
 
 impl Unwatched {
-    pub fn new(mesh: &MeshState, since_ms: u64, until_ms: u64) -> Self {
-        let mut owners = BTreeMap::<_, BTreeSet<_>>::new();
+    /// Describes the time that ends now.
+    pub fn new(input: &Input<'_>, is_long: bool) -> Self {
+        let Input {
+            mesh,
+            now,
+            unsettled_ms,
+            ..
+        } = *input;
+        let lost_ms = match input.was_absent {
+            true => unsettled_ms,
+            false => now.wall_ms.saturating_sub(input.leaderless_ms),
+        };
+        let since_ms = lost_ms
+            .min(unsettled_ms)
+            .saturating_sub(mesh.settings().presence_suspect_after_ms);
+        let (mut owners, mut dead) = (BTreeMap::<_, BTreeSet<_>>::new(), BTreeMap::<_, Vec<_>>::new());
         for peer in mesh.peers_after(None) {
-            if peer.health == Health::Alive || (peer.joined.is_some() && peer.meta.changed_wall_ms > since_ms) {
+            // A short-lived leader may have suspected it, and not have recorded its doubts.
+            let from_ms = if is_long && peer.health == Health::Suspect {
+                since_ms
+            } else {
+                lost_ms
+            };
+            let has_changed = peer.joined.is_some() && peer.meta.changed_wall_ms > from_ms;
+            if let Some(service) = peer.service().filter(|_| has_changed && peer.health == Health::Dead) {
+                dead.entry(service.as_str()).or_default().push(peer.id.clone());
+            } else if has_changed || peer.health == Health::Alive {
                 for namespace in mesh.owned_namespaces(&peer.id) {
                     owners.entry(namespace.id.clone()).or_default().insert(peer.id.clone());
                 }
             }
         }
+        // The shards of a crashed peer may have moved already.
+        for namespace in mesh.namespaces_after(None) {
+            if let Some(peers) = dead.get(namespace.service_name()) {
+                owners
+                    .entry(namespace.id.clone())
+                    .or_default()
+                    .extend(peers.iter().cloned());
+            }
+        }
         Self {
             since_ms,
-            until_ms,
+            lost_ms,
+            until_ms: now.wall_ms,
+            is_long,
             owners,
             survivors: BTreeSet::new(),
         }
     }
 
-    /// Returns a doubt for each owner without a heartbeat since the mesh time `resumed_ms`. An empty one withdraws it.
+    /// Returns a doubt for each owner without two heartbeats since the mesh time `resumed_ms`. An empty one withdraws it.
     pub fn doubts(&mut self, mesh: &MeshState, reports: &Reports, resumed_ms: u64) -> Vec<(NamespaceId, Observation)> {
+        let is_original = |peer: &&Peer| peer.joined.as_ref().is_none_or(|one| one.at.wall_ms <= self.lost_ms);
+        let health = |id: &PeerId| {
+            mesh.peer(id)
+                .filter(is_original)
+                .map_or(Health::Dead, |peer| peer.health)
+        };
         let has_survived = |id: &&PeerId| {
-            let joined = mesh.peer(id).and_then(|peer| peer.joined.as_ref());
-            joined.is_none_or(|joined| joined.at.wall_ms <= self.since_ms)
-                && reports.get(*id).is_some_and(|state| state.last_ms >= resumed_ms)
+            health(id) != Health::Dead
+                && reports
+                    .get(*id)
+                    .is_some_and(|state| state.last_ms >= resumed_ms && state.steady >= 2)
+        };
+        let cause = if self.is_long {
+            Cause::Unwatched
+        } else {
+            Cause::OwnerSilent
         };
         let mut doubts = Vec::new();
         for (namespace, owners) in &mut self.owners {
@@ -54,16 +105,16 @@ impl Unwatched {
                 owners.retain(|id| !self.survivors.contains(id));
             }
             for id in owners.iter().filter(|_| owners.len() <= OWNERS_MAX) {
+                let until_ms = match self.survivors.contains(id) {
+                    true => self.since_ms,
+                    false if self.is_long || health(id) != Health::Alive => self.until_ms,
+                    false => continue,
+                };
                 let doubt = Observation {
                     owner: Some(id.clone()),
-                    until_ms: Some(if self.survivors.contains(id) {
-                        self.since_ms
-                    } else {
-                        self.until_ms
-                    }),
+                    until_ms: Some(until_ms),
                     is_certain: false,
-                    note: "it was not heard after a time without a leader".to_owned(),
-                    ..Observation::new(Cause::OwnerSilent, self.since_ms)
+                    ..Observation::new(cause, self.since_ms)
                 };
                 doubts.push((namespace.clone(), doubt));
             }

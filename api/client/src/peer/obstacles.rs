@@ -19,6 +19,8 @@ const KEPT_MAX: usize = 4_096;
 const RESOLUTION: Duration = Duration::from_secs(1);
 /// An ended obstacle is repeated for this long after a leader has received it, so that it survives an election.
 const REPEATED_FOR: Duration = Duration::from_secs(10);
+/// The rest of a longer time between two answered heartbeats does not count for that, because it may have had no leader.
+const DELIVERY_GAP_MAX: Duration = Duration::from_secs(2);
 /// A streak ends if it has no further failure in this time.
 const STREAK_GAP_MAX: Duration = Duration::from_secs(10);
 /// Failed requests are an obstacle only if they span this time and this many keys.
@@ -31,11 +33,15 @@ const LONG_STREAK: u64 = 10;
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Subject {
     Lease,
+    /// This process.
+    Process,
     /// The service for which this peer stands.
-    Service,
+    Service(Kind),
     /// The requests for all shards.
     Requests,
     Shard(Kind, ShardKey),
+    /// An owned shard whose start has not begun.
+    Waiting(ShardKey),
     Peer(String),
 }
 
@@ -44,14 +50,17 @@ impl Subject {
     fn heading(&self) -> (Kind, &str, &str) {
         match self {
             Self::Lease => (Kind::NoLease, "", ""),
-            Self::Service | Self::Requests => (Kind::Failing, "", ""),
+            Self::Process => (Kind::Stalled, "", ""),
+            Self::Service(kind) => (*kind, "", ""),
+            Self::Requests => (Kind::Failing, "", ""),
             Self::Shard(kind, shard) => (*kind, &shard.namespace, ""),
+            Self::Waiting(shard) => (Kind::Starting, &shard.namespace, ""),
             Self::Peer(peer) => (Kind::Unreachable, "", peer),
         }
     }
 
     fn is_partial(&self) -> bool {
-        matches!(self, Self::Shard(..) | Self::Peer(_))
+        matches!(self, Self::Shard(..) | Self::Waiting(_) | Self::Peer(_))
     }
 }
 
@@ -89,6 +98,7 @@ pub(super) struct Obstacles {
     ended: VecDeque<(Subject, Episode)>,
     streaks: BTreeMap<Subject, Streak>,
     last_success: Option<Instant>,
+    last_delivery: Option<Instant>,
 }
 
 impl Obstacles {
@@ -133,6 +143,23 @@ impl Obstacles {
             _ => None,
         });
         shards.collect()
+    }
+
+    /// Replaces the shards that wait for their start.
+    pub(super) fn set_waiting(&mut self, shards: &BTreeSet<&ShardKey>, detail: &str, now: Instant) {
+        let is_over = |subject: &&Subject| matches!(subject, Subject::Waiting(shard) if !shards.contains(shard));
+        for subject in Vec::from_iter(self.open.keys().filter(is_over).cloned()) {
+            self.end(&subject, now);
+        }
+        for &shard in shards {
+            self.begin(Subject::Waiting(shard.clone()), now, detail);
+        }
+    }
+
+    /// Records that this process has not run until now. A leader notices that only if there was one.
+    pub(super) fn on_pause(&mut self, since: Instant) {
+        self.begin(Subject::Process, since, "its process was paused");
+        self.end(&Subject::Process, Instant::now());
     }
 
     pub(super) fn on_request_served(&mut self, shard: &ShardKey, now: Instant) {
@@ -197,7 +224,9 @@ impl Obstacles {
 
     /// Records that a leader has answered the heartbeat of the time `sent`.
     pub(super) fn on_delivered(&mut self, sent: Instant) {
+        let gap = sent - self.last_delivery.replace(sent).unwrap_or(sent);
         self.ended.retain_mut(|(_, episode)| {
+            episode.delivered_at = episode.delivered_at.map(|at| at + gap.saturating_sub(DELIVERY_GAP_MAX));
             episode.until > Some(sent) || sent < *episode.delivered_at.get_or_insert(sent) + REPEATED_FOR
         });
     }
@@ -208,14 +237,19 @@ impl Obstacles {
         for (subject, last) in Vec::from_iter(quiet.map(|(subject, one)| (subject.clone(), one.last))) {
             self.end(&subject, last);
         }
-        let open = self.open.iter().filter(|(_, one)| now >= one.since + RESOLUTION);
+        // A start that follows another obstacle is reported at once, or the outage would seem to have ended.
+        let ended = self.ended.back().and_then(|(_, one)| one.until);
+        let follows = |one: &Episode| ended.is_some_and(|ended| one.since < ended + DELIVERY_GAP_MAX);
+        let open = self.open.iter().filter(|(subject, one)| {
+            now >= one.since + RESOLUTION || (subject.heading().0 == Kind::Starting && follows(one))
+        });
         let mut all = Vec::from_iter(open.chain(self.ended.iter().map(|(subject, one)| (subject, one))));
         all.sort_by_key(|(subject, one)| (subject.is_partial(), one.until.is_some(), one.since));
         let mut entries: Vec<(&Episode, Obstacle)> = Vec::new();
         for (subject, episode) in all {
             let (kind, namespace, peer) = subject.heading();
             let number = match subject {
-                Subject::Shard(_, shard) => Some(shard.shard),
+                Subject::Shard(_, shard) | Subject::Waiting(shard) => Some(shard.shard),
                 _ => None,
             };
             let shared = entries.iter_mut().find(|(first, entry)| {

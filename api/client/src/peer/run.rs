@@ -40,6 +40,9 @@ const WATCH_RETRY_DELAY: Duration = Duration::from_millis(500);
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time that `Duty::stop` gets after a hand-over of any length, unless `stop_within` is shorter.
 const STOP_GRACE: Duration = Duration::from_secs(10);
+/// The task has an event at least this often, so a gap of [`PAUSE_MIN`] shows that the process did not run.
+const EVENT_GAP_MAX: Duration = Duration::from_secs(2);
+const PAUSE_MIN: Duration = Duration::from_secs(4);
 
 /// A peer's contact with the mesh. A join waits for the first one.
 #[derive(Default)]
@@ -92,7 +95,8 @@ pub(super) async fn run(
             }
             idle_since = idle_since.or_else(|| Some(Instant::now()));
         }
-        let wake = running.core.wake().map(|at| (running.started + at).to_timer());
+        let wake = running.core.wake().unwrap_or(Duration::MAX);
+        let wake = (running.started + wake.min(running.last_event + EVENT_GAP_MAX)).to_timer();
         let end = signalled.map(|at| at + within);
         let exit = end
             .zip(leaving_since)
@@ -117,7 +121,7 @@ pub(super) async fn run(
             () = sleep_until(running.watch_retry_at) => running.restart_watch(running.core.known().clone()),
             done = running.tasks.join_next(), if !running.tasks.is_empty() => running.on_task_finished(done),
             Some(done) = running.drains.tasks.join_next() => done.into_iter().for_each(|done| running.on_drained(done)),
-            () = sleep_until(wake) => running.handle_event(Event::Tick),
+            () = sleep_until(Some(wake)) => running.handle_event(Event::Tick),
         }
     }
     if running.is_member {
@@ -148,6 +152,8 @@ struct PeerTask {
     /// The time at which to restart the watch, if it has ended.
     watch_retry_at: Option<Instant>,
     started: LeaseInstant,
+    /// The time of the last event, since `started`.
+    last_event: Duration,
     /// Running tasks. Each returns its result as events.
     tasks: JoinSet<Vec<Event>>,
     drains: drains::Drains,
@@ -179,6 +185,7 @@ impl PeerTask {
                 .deferring(peer.drain.is_some()),
             resizing,
             started: LeaseInstant::now(),
+            last_event: Duration::ZERO,
             tasks: JoinSet::new(),
             drains: drains::Drains::default(),
             acks: Arc::new(Semaphore::new(ACKS_MAX)),
@@ -249,7 +256,13 @@ impl PeerTask {
                 contact.has_lease |= !lease.is_zero();
             });
         }
-        let actions = self.core.on(self.started.elapsed(), event);
+        let now = self.started.elapsed();
+        let before = std::mem::replace(&mut self.last_event, now);
+        if now >= before + PAUSE_MIN {
+            let since = (self.started + before).to_timer();
+            self.peer.serving.with_obstacles(|obstacles| obstacles.on_pause(since));
+        }
+        let actions = self.core.on(now, event);
         let has_view = self.core.has_view();
         self.contact
             .send_if_modified(|contact| std::mem::replace(&mut contact.has_view, has_view) != has_view);

@@ -42,8 +42,12 @@ pub enum Cause {
     RequestsFail,
     /// Other peers cannot connect to its owner.
     OwnerUnreachable,
+    /// Its owner was paused, or its owner's service answers no health check and no request.
+    ServiceStalled,
     /// A move waits for its owner to stop.
     Moving,
+    /// No leader worked for a while, and its owner never reported on that time. It has the name of `ControlPlaneDown`.
+    Unwatched,
     /// Its owner has never sent a heartbeat, although other peers have.
     NoHeartbeats,
     /// A move waits for running work, and the shard is still served. No outage has this cause.
@@ -51,6 +55,12 @@ pub enum Cause {
 }
 
 impl Cause {
+    /// Returns true if every move has it for a moment.
+    #[must_use]
+    pub const fn is_part_of_move(self) -> bool {
+        matches!(self, Self::Moving | Self::Starting)
+    }
+
     /// Returns the stable name.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
@@ -64,12 +74,13 @@ impl Cause {
             Self::OwnerCrashed => "owner_crashed",
             Self::OwnerLeft => "owner_left",
             Self::OwnerSilent => "owner_silent",
-            Self::ControlPlaneDown => "control_plane_down",
+            Self::ControlPlaneDown | Self::Unwatched => "control_plane_down",
             Self::LeaseExpired => "lease_expired",
             Self::StartFailed => "start_failed",
             Self::Starting => "starting",
             Self::RequestsFail => "requests_fail",
             Self::OwnerUnreachable => "owner_unreachable",
+            Self::ServiceStalled => "service_stalled",
             Self::Moving => "moving",
             Self::NoHeartbeats => "no_heartbeats",
             Self::Draining => "draining",
@@ -90,7 +101,7 @@ pub struct Observation {
     pub until_ms: Option<u64>,
     /// The first and last hash of each range, in order; empty for all keys. Shard numbers would be reused.
     pub keys: Vec<(u64, u64)>,
-    /// False if the fault may be the reporter's own.
+    /// False if the keys may still be served.
     pub is_certain: bool,
     /// The reporter's words; may be empty.
     pub note: String,
@@ -126,14 +137,14 @@ pub struct OutageStart {
     pub keys: (u64, u64),
     /// The start.
     pub since_ms: u64,
-    /// The first cause.
+    /// The first cause. One that is part of a move gives way to any other.
     pub cause: Cause,
 }
 
 /// A long outage of some keys that has ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PastOutage {
-    /// Its first cause.
+    /// The cause of its [`OutageStart`].
     pub cause: Cause,
     /// Its start.
     pub since_ms: u64,

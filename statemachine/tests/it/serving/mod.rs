@@ -28,7 +28,11 @@ struct Leader {
     /// The next report of each peer that sends heartbeats.
     peers: BTreeMap<u8, Report>,
     heard: Reports,
+    /// True if each heartbeat is the first of its peer after a silence.
+    hears_retries: bool,
     is_paused: bool,
+    /// The setting `presence.lease` before it was lowered.
+    former_lease_ms: Option<u64>,
     leaderless_ms: u64,
     restarted_after_ms: Option<u64>,
     /// The error of its wall clock.
@@ -90,18 +94,19 @@ impl Leader {
             };
             for (peer, report) in &mut self.peers {
                 report.obstacles.iter_mut().for_each(|one| one.age_ms += PASS_MS);
-                self.heard.insert(
-                    peer_id(*peer),
-                    Arc::new(HeartbeatState::new(now.mesh_time_ms, report.clone())),
-                );
+                let mut state = HeartbeatState::new(now.mesh_time_ms, report.clone());
+                state.steady += u32::from(!self.hears_retries);
+                self.heard.insert(peer_id(*peer), Arc::new(state));
             }
             self.live = self.observer.observe(&Input {
                 mesh: &self.world.state.mesh,
                 reports: &self.heard,
                 ahead: &PeersAhead::default(),
                 is_paused: self.is_paused,
+                longest_lease_ms: self.former_lease_ms.unwrap_or(10_000),
                 leaderless_ms: mem::take(&mut self.leaderless_ms),
-                restarted_after_ms: self.restarted_after_ms.take(),
+                was_absent: self.restarted_after_ms.is_some(),
+                unsettled_ms: self.restarted_after_ms.take().unwrap_or(now.wall_ms),
                 now,
             });
             for write in self.observer.writes(&self.world.state.mesh, now) {
@@ -199,5 +204,84 @@ fn time_without_nodes_stays_in_doubt_only_for_an_owner_that_is_not_heard_again()
     leader.report(0);
     leader.wait(40_000);
     let replayed = [0, 1].map(|peer| leader.replay(leader.shard_of(peer), lost_ms + 30_000));
+    assert_eq!(replayed, [None, Some(Cause::Unwatched)]);
+}
+
+#[test]
+fn silent_owner_stays_uncertain_while_a_lease_of_a_former_setting_may_last() {
+    let mut leader = Leader::new(1, Ownership::Exclusive);
+    leader.former_lease_ms = Some(50_000);
+    leader.peers.clear();
+    set_health(&mut leader.world, 0, Health::Suspect);
+    for (state, overdue) in [(State::Uncertain, 0), (State::Unserved, 2)] {
+        leader.wait(40_000);
+        assert_eq!(leader.overdue(), overdue);
+        assert_eq!(
+            [leader.sees(0), leader.follower_sees(0)].map(|seen| seen.unwrap().0),
+            [state; 2]
+        );
+    }
+}
+
+#[test]
+fn stall_is_critical_only_once_requests_fail_and_outranks_the_move_before_it() {
+    let mut leader = Leader::new(1, Ownership::Exclusive);
+    for (kind, time_ms, overdue) in [
+        (ObstacleKind::Starting, 1_000, 0),
+        (ObstacleKind::Stalled, 60_000, 0),
+        (ObstacleKind::Failing, 1_000, 2),
+    ] {
+        leader.report(0).obstacles = vec![obstacle(kind)];
+        leader.wait(time_ms);
+        assert_eq!((leader.sees(0).is_some(), leader.overdue()), (true, overdue));
+    }
+    leader.report(0).obstacles.clear();
+    leader.wait(10_000);
+    assert_eq!(leader.last_outage(), Some((Cause::ServiceStalled, 62)));
+}
+
+#[test]
+fn ordinary_election_is_recorded_only_for_an_owner_that_turns_out_to_be_gone() {
+    let mut leader = Leader::new(2, Ownership::Exclusive);
+    let (lost_ms, index) = (leader.wall_ms(), leader.shard_of(1));
+    leader.peers.remove(&1);
+    leader.wait(4_000);
+    leader.elect();
+    leader.wait(5_000);
+    assert_eq!(leader.versions, []);
+    set_health(&mut leader.world, 1, Health::Suspect);
+    leader.wait(1_000);
+    set_health(&mut leader.world, 1, Health::Alive);
+    let replayed = [leader.shard_of(0), index].map(|index| leader.replay(index, lost_ms));
     assert_eq!(replayed, [None, Some(Cause::OwnerSilent)]);
+}
+
+#[test]
+fn outage_of_the_control_plane_outlasts_a_stale_heartbeat_and_continues_in_a_slow_start() {
+    let mut leader = Leader::new(1, Ownership::Exclusive);
+    leader.restarted_after_ms = Some(leader.wall_ms());
+    leader.world.now_ms += 30_000;
+    leader.elect();
+    leader.hears_retries = true;
+    leader.wait(1_000);
+    assert_eq!(leader.sees(0), Some((State::Uncertain, Cause::ControlPlaneDown, 0)));
+    let lost = Obstacle {
+        age_ms: 21_000,
+        lasted_ms: Some(21_000),
+        ..obstacle(ObstacleKind::NoLease)
+    };
+    leader.hears_retries = false;
+    leader.report(0).obstacles = vec![lost, obstacle(ObstacleKind::Starting)];
+    leader.wait(1_000);
+    assert_eq!(leader.sees(0), Some((State::Unserved, Cause::Starting, 22)));
+}
+
+#[test]
+fn long_outage_does_not_end_by_time_while_its_new_owner_is_unheard() {
+    let mut leader = Leader::new(1, Ownership::Exclusive);
+    leader.crash(0);
+    leader.wait(12_000);
+    start(&mut leader.world, 0);
+    leader.wait(8_000);
+    assert_eq!(leader.sees(0), Some((State::Uncertain, Cause::Starting, 20)));
 }

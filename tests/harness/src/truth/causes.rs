@@ -34,12 +34,13 @@ impl FaultClass {
     pub(super) fn causes(self) -> &'static [&'static str] {
         match self {
             Self::Death => &["owner_crashed", "crash_loop", "owner_silent"],
-            Self::Silence => &["owner_silent", "lease_expired", "owner_unreachable"],
+            Self::Silence => &["owner_silent", "lease_expired", "owner_unreachable", "service_stalled"],
             Self::StaleView => &["lease_expired", "starting", "moving"],
             Self::Application => &[
                 "starting",
                 "start_failed",
                 "requests_fail",
+                "service_stalled",
                 "moving",
                 "owner_crashed",
                 "crash_loop",

@@ -62,6 +62,15 @@ impl Core {
         self.view.get(key).is_some_and(|state| state.affinity)
     }
 
+    /// Returns the shards that this peer should serve, but has not begun to start.
+    pub(in crate::peer) fn unstarted(&self) -> impl Iterator<Item = &ShardKey> {
+        let wanted = self
+            .view
+            .iter()
+            .filter(|(_, state)| state.is_served_by_owner() && self.leaving.is_none());
+        wanted.map(|(key, _)| key).filter(|key| !self.serving.contains_key(key))
+    }
+
     /// Returns the position of a revision in the current watch.
     fn position_at(&self, revision: u64) -> Position {
         let epoch = self.watch_epoch.unwrap_or_default();

@@ -110,18 +110,16 @@ impl PeerTask {
         });
     }
 
-    /// Reports a stop as an obstacle of the shards that have its keys now, and returns their subjects.
+    /// Reports the stop for a move as an obstacle of the shards that have its keys now, and returns their subjects.
     fn begin_stop_obstacles(&self, shard: &Shard, reason: StopReason) -> Vec<Subject> {
-        let kind = match reason {
-            StopReason::Lost => return Vec::new(),
-            StopReason::Moving | StopReason::Leaving => Kind::Holding,
-            StopReason::Lease | StopReason::Token | StopReason::Epoch | StopReason::Resized => Kind::Starting,
-        };
+        if !matches!(reason, StopReason::Moving | StopReason::Leaving) {
+            return Vec::new();
+        }
         let begin = |number| {
             let mut key = shard.key.clone();
             key.shard = number;
             let (subject, detail) = (
-                Subject::Shard(kind, key),
+                Subject::Shard(Kind::Holding, key),
                 "a request or the shard's stop is still running",
             );
             self.peer

@@ -2,11 +2,13 @@
 
 use std::time::Duration;
 
+use proto::v1::{Obstacle, obstacle::Kind};
 use tokio::time::Instant;
 
 use super::Serving;
 use crate::peer::{
     ShardKey,
+    core::Core,
     obstacles::{Obstacles, Subject},
 };
 
@@ -36,8 +38,22 @@ impl Serving {
     /// Reports why no request can be served, or with `None` that requests are served again. No shard moves because of it.
     pub fn report_down(&self, why: Option<&str>) {
         self.with_obstacles(|obstacles| match why {
-            Some(why) => obstacles.begin(Subject::Service, Instant::now(), why),
-            None => obstacles.end(&Subject::Service, Instant::now()),
+            Some(why) => obstacles.begin(Subject::Service(Kind::Failing), Instant::now(), why),
+            None => obstacles.end(&Subject::Service(Kind::Failing), Instant::now()),
+        });
+    }
+
+    /// Reports since when the service of one shard or of all has answered nothing, or with `None` that it answers again.
+    ///
+    /// It may only be busy, so this causes a warning, and moves no shard.
+    pub fn report_stall(&self, shard: Option<&ShardKey>, since: Option<Instant>) {
+        let subject = match shard {
+            Some(shard) => Subject::Shard(Kind::Stalled, shard.clone()),
+            None => Subject::Service(Kind::Stalled),
+        };
+        self.with_obstacles(|obstacles| match since {
+            Some(since) => obstacles.begin(subject, since, "its service answers no health check and no request"),
+            None => obstacles.end(&subject, Instant::now()),
         });
     }
 
@@ -53,6 +69,22 @@ impl Serving {
     /// Records why the last heartbeat brought no lease, or with `None` that it brought one.
     pub(in crate::peer) fn set_renewal_failure(&self, failure: Option<String>) {
         self.table.write().renewal_failure = failure;
+    }
+
+    /// Returns a heartbeat's obstacles. They cover every shard that the peer should serve and does not.
+    pub(super) fn report_obstacles(&self, core: &Core) -> Vec<Obstacle> {
+        let detail = match core.is_confirmed() {
+            true => "an earlier request, stop or preparation is still running",
+            false => "it waits for a lease or a current view",
+        };
+        self.with_obstacles(|obstacles| {
+            let (is_lease_lost, now) = (obstacles.since(&Subject::Lease).is_some(), Instant::now());
+            let waiting = core
+                .unstarted()
+                .filter(|shard| !is_lease_lost || core.is_affinity_shard(shard));
+            obstacles.set_waiting(&waiting.collect(), detail, now);
+            obstacles.report(now)
+        })
     }
 
     pub(in crate::peer) fn with_obstacles<T>(&self, change: impl FnOnce(&mut Obstacles) -> T) -> T {

@@ -160,6 +160,7 @@ impl Table {
             return;
         };
         let (obstacles, starting) = (self.obstacles.get_mut(), Subject::Shard(Kind::Starting, shard.clone()));
+        obstacles.end(&Subject::Waiting(shard.clone()), Instant::now());
         match entry.is_started && !entry.is_warming_up {
             true => obstacles.end(&starting, Instant::now()),
             false => obstacles.begin(starting, Instant::now(), ""),

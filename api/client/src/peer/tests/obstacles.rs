@@ -76,8 +76,31 @@ async fn paused_process_reports_the_time_since_its_lease_expired() {
     let (mesh, _member) = owner().await;
     advance(s(40)).await;
     sleep(s(3)).await;
-    assert_eq!(reported(&mesh), "NoLease [] lasted 30");
-    assert!(mesh.state().last_heartbeat.obstacles[0].detail.contains("paused"));
+    assert_eq!(reported(&mesh), "Stalled [] lasted 40, NoLease [] lasted 30");
+    assert!(mesh.state().last_heartbeat.obstacles[1].detail.contains("paused"));
+}
+
+#[tokio::test(start_paused = true)]
+async fn shard_that_waits_for_an_old_claim_continues_the_outage_of_a_lost_lease() {
+    let mesh = FakeMesh::with([shard("a", 1)]);
+    let member = mesh.member().await.unwrap();
+    sleep(s(1) / 2).await;
+    let hold = member.serving().hold(&key()).unwrap();
+    advance(s(12)).await;
+    sleep(s(3) / 2).await;
+    assert!(
+        reported(&mesh).ends_with("NoLease [] lasted 2, Starting [0] for 0"),
+        "{}",
+        reported(&mesh)
+    );
+    sleep(s(2)).await;
+    drop(hold);
+    sleep(s(1)).await;
+    assert!(
+        reported(&mesh).ends_with("Starting [0] lasted 2"),
+        "{}",
+        reported(&mesh)
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -165,7 +165,7 @@ class Callbacks:
         """Records the order to serve a shard. Returns a future that resolves once the order is withdrawn."""
         self._orders[order.shard] = order
         if order.shard.key not in self._claims:
-            self._claims.obstacles.begin(Subject(v1.Obstacle.STARTING, order.shard.key))
+            self._claims.obstacles.on_start(order.shard.key)
         self._inherited[order.shard] = {future for future in inherited if not future.done()}
         self._standby_orders.pop(order.shard, None)
         unwanted = self._unwanted[order.shard] = asyncio.Future[bool]()

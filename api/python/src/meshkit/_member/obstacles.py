@@ -19,6 +19,8 @@ _KEPT_MAX = 4096
 _RESOLUTION_S = 1
 # An ended obstacle is repeated for this long after a leader has received it, so that it survives an election.
 _REPEATED_FOR_S = 10
+# The rest of a longer time between two answered heartbeats does not count for that. It may have had no leader.
+_DELIVERY_GAP_MAX_S = 2
 # A streak ends if it has no further failure in this time.
 _STREAK_GAP_MAX_S = 10
 # Failed requests are an obstacle only if they span this time and this many keys.
@@ -79,6 +81,8 @@ class Obstacles:
         self._ended: list[_Episode] = []
         self._streaks: dict[Subject, _Streak] = {}
         self._last_success = -math.inf
+        self._last_delivery = clock()
+        self._waiting: set[ShardKey] = set()
 
     def begin(self, subject: Subject, detail: str = "", since: float = math.inf) -> None:
         """Begins an obstacle, by default now. One that has begun only gets the new detail."""
@@ -96,6 +100,23 @@ class Obstacles:
 
     def since(self, subject: Subject) -> float | None:
         return self._open[subject].since if subject in self._open else None
+
+    def set_waiting(self, shards: set[ShardKey], detail: str) -> None:
+        """Replaces the shards that wait for their start."""
+        for shard in self._waiting - shards:
+            self.end(Subject(v1.Obstacle.STARTING, shard))
+        for shard in sorted(shards):
+            self.begin(Subject(v1.Obstacle.STARTING, shard), detail)
+        self._waiting = shards
+
+    def on_start(self, shard: ShardKey) -> None:
+        self._waiting.discard(shard)
+        self.begin(Subject(v1.Obstacle.STARTING, shard))
+
+    def on_pause(self, since: float) -> None:
+        """Records that the event loop has not run until now. A leader notices that only if there was one."""
+        self.begin(Subject(v1.Obstacle.STALLED), "its process was paused, or its event loop was blocked", since)
+        self.end(Subject(v1.Obstacle.STALLED))
 
     def on_request_served(self, shard: ShardKey, now: float) -> None:
         self._last_success = now
@@ -130,9 +151,10 @@ class Obstacles:
 
     def on_delivered(self, sent: float) -> None:
         """Records that a leader has answered the heartbeat of the time `sent`."""
+        excess, self._last_delivery = max(sent - self._last_delivery - _DELIVERY_GAP_MAX_S, 0), sent
         for episode in self._ended:
             if episode.until <= sent:
-                episode.delivered_at = min(episode.delivered_at, sent)
+                episode.delivered_at = min(episode.delivered_at + excess, sent)
         self._ended = [one for one in self._ended if sent < one.delivered_at + _REPEATED_FOR_S]
 
     def report(self) -> list[v1.Obstacle]:
@@ -141,7 +163,7 @@ class Obstacles:
         for subject, streak in list(self._streaks.items()):
             if now > streak.last + _STREAK_GAP_MAX_S:
                 self.end(subject, streak.last)
-        episodes = [one for one in self._open.values() if now >= one.since + _RESOLUTION_S] + self._ended
+        episodes = [one for one in self._open.values() if self._is_due(one, now)] + self._ended
         entries: list[tuple[_Episode, v1.Obstacle]] = []
         for episode in sorted(episodes, key=lambda one: (one.subject.is_partial, one.until <= now, one.since)):
             kind, shard, peer = episode.subject
@@ -164,6 +186,11 @@ class Obstacles:
                     )
                     entries.append((episode, entry))
         return [entry for _, entry in entries]
+
+    def _is_due(self, episode: _Episode, now: float) -> bool:
+        """A start that follows another obstacle is reported at once, or the outage would seem to have ended."""
+        follows = bool(self._ended) and episode.since < self._ended[-1].until + _DELIVERY_GAP_MAX_S
+        return now >= episode.since + _RESOLUTION_S or (follows and episode.subject.kind == v1.Obstacle.STARTING)
 
     def _extend_streak(self, subject: Subject, since: float) -> _Streak:
         now = self._clock()

@@ -80,6 +80,11 @@ class Reconciler:
     def has_shards(self) -> bool:
         return any(view.owned or view.incoming for view in self._view.values())
 
+    def unstarted(self) -> list[ShardView]:
+        """Returns the shards that this peer should serve, but has not begun to start."""
+        views = () if self.gate.leaving else self._view.values()
+        return [view for view in views if view.servable and view.shard.key not in self.serving]
+
     def has_pending_acks(self) -> bool:
         return not all(delivery.done for delivery in self._deliveries.values())
 

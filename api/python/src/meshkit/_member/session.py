@@ -30,7 +30,7 @@ from meshkit._member.callbacks import Callbacks
 from meshkit._member.claims import ClaimTable
 from meshkit._member.core import Core, Phase
 from meshkit._member.model import Report, StopReason
-from meshkit._member.obstacles import Subject
+from meshkit._member.obstacles import LEASE, Subject
 from meshkit._member.ranges import Span
 from meshkit._member.tasks import Tasks
 from meshkit._member.view import STOPPING, Position
@@ -39,6 +39,9 @@ from meshkit._member.wire import Wire, is_transient
 _log = logging.getLogger("meshkit")
 
 _ACKS_MAX = 16
+# The session runs at least this often, so a gap of _PAUSE_MIN_S shows that its event loop did not.
+_SETTLE_GAP_MAX_S = 2
+_PAUSE_MIN_S = 4
 _PERIOD_MAX_MS = 86_400_000
 _REFUSALS = frozenset({"not_found", "unauthenticated", "credential_expired", "scope_missing"})
 
@@ -69,7 +72,7 @@ class Session:
         self._blocked: set[Subject] = set()
         self._peer = peer
         self._shared = shared
-        self._began = shared.claims.clock()
+        self._began = self._settled = shared.claims.clock()
         self._tasks = Tasks(shared.fail)
         self._ack_permits = asyncio.Semaphore(_ACKS_MAX)
         self._refusal: asyncio.Future[MeshError] = asyncio.Future()
@@ -114,6 +117,9 @@ class Session:
     def _settle(self) -> None:
         if self._refusal.done():
             return
+        before, self._settled = self._settled, self._shared.claims.clock()
+        if self._settled >= before + _PAUSE_MIN_S:
+            self._obstacles.on_pause(before)
         core = self.core
         # A preparation may take long, so a change of following does not queue behind it.
         for action in sorted(core.settle(self._now()), key=lambda action: isinstance(action, Prepare)):
@@ -125,8 +131,9 @@ class Session:
         self._lease.update(self._peer, gate, self._shared.claims.confirmed_until)
         if self._timer:
             self._timer.cancel()
-        if (wake_at := core.wake_at()) is not None:
-            self._timer = asyncio.get_running_loop().call_later(max(wake_at - self._now(), 1) / 1000, self._settle)
+        wake_at = core.wake_at()
+        delay = math.inf if wake_at is None else max(wake_at - self._now(), 1) / 1000
+        self._timer = asyncio.get_running_loop().call_later(min(delay, _SETTLE_GAP_MAX_S), self._settle)
         self._shared.changed.set()
 
     def _announce_deferred(self, moves: dict[Span, int]) -> None:
@@ -144,6 +151,17 @@ class Session:
             self._obstacles.begin(subject, blocker.detail, self._shared.claims.clock() - blocker.age)
         for subject in before - self._blocked:
             self._obstacles.end(subject)
+
+    def _report_obstacles(self) -> list[v1.Obstacle]:
+        """They cover every shard that the peer should serve and does not."""
+        is_lease_lost, shards = self._obstacles.since(LEASE) is not None, self.core.shards
+        self._obstacles.set_waiting(
+            {view.shard.key for view in shards.unstarted() if view.affinity or not is_lease_lost},
+            "an earlier request, stop or preparation is still running"
+            if shards.gate.is_open
+            else "it waits for a lease or a current view",
+        )
+        return self._obstacles.report()
 
     def _end_deferral(self, shard: Span, is_drained: bool) -> None:
         if is_drained:
@@ -184,11 +202,10 @@ class Session:
         self._settle()
 
     def _stop(self, action: Stop) -> None:
-        """A stop is an obstacle of the shards that have its keys now."""
+        """The stop for a move is an obstacle of the shards that have its keys now."""
         is_leaving = action.reason in (StopReason.MOVING, StopReason.LEAVING)
-        kind = v1.Obstacle.HOLDING if is_leaving else v1.Obstacle.STARTING
-        successors = [] if action.reason is StopReason.LOST else self.core.shards.successors(action.shard)
-        delayed = [Subject(kind, shard.key) for shard in successors]
+        successors = self.core.shards.successors(action.shard) if is_leaving else []
+        delayed = [Subject(v1.Obstacle.HOLDING, shard.key) for shard in successors]
 
         def stopped(completed: bool) -> None:
             for subject in delayed:
@@ -239,7 +256,7 @@ class Session:
             seen_revision=action.seen_revision,
             history_mark=self._shared.history_mark,
             failures=self._shared.callbacks.failures.report(core.shards.successors),
-            obstacles=self._obstacles.report(),
+            obstacles=self._report_obstacles(),
         )
         self._shared.claims.fill_load(request, core.shards.shard_epoch)
         handing_over = request.condition == v1.Presence.HANDING_OVER

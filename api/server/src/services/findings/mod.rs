@@ -23,7 +23,7 @@ use statemachine::{
     Hash, MeshState,
     presence::{MASS_SILENCE, MassSilence},
     record::Namespace,
-    serving::{Judge, Survey},
+    serving::{Cause, Group, Judge, Survey},
 };
 use tokio::time::Instant;
 
@@ -42,6 +42,8 @@ const FINDINGS_MAX: usize = 1_000;
 const SERIES_MAX: usize = 200;
 /// The time after an election for which a status waits for the leader's first observations.
 const FIRST_PASS_MAX: Duration = Duration::from_secs(1);
+/// A leader whose observations are older has stalled.
+const REPORTS_AGE_MAX_MS: u64 = 5_000;
 
 fn finding(name: &str, severity: &str, summary: String, detail: &str, hint: &str) -> Finding {
     Finding {
@@ -214,7 +216,7 @@ impl Api {
                 .filter(|(id, _)| reach.has_namespace_id(mesh, id));
             let unserved: u64 = own.flat_map(|(_, one)| &one.groups).map(|group| group.overdue).sum();
             status.shards.get_or_insert_default().unserved = u32::try_from(unserved).unwrap_or(u32::MAX);
-            let of_services = split_mass_silence(&mut found, mesh)
+            let of_services = split_mass_silence(&mut found, mesh, &survey)
                 .into_iter()
                 .chain(self.service_findings(mesh));
             found.extend(of_services.filter(|one| is_within(one, mesh, reach)));
@@ -229,12 +231,18 @@ impl Api {
         (status.health, status.findings) = (health_of(&found).to_owned(), found);
     }
 
-    /// Warns that this follower responds in the leader's place, although only the leader hears the peers.
+    /// Warns that this node lacks the peers' reports. It is a follower in the leader's place, or a new or stalled leader.
     pub(super) fn warn_of_absent_leader(&self, status: &mut v1::Status) {
-        let is_follower = status.quorum && !self.core.is_leader() && !self.core.is_standby();
-        if is_follower && self.core.handle.view().state().mesh.uses_heartbeats() {
-            let summary = "the leader did not respond".to_owned();
-            let detail = "this status is a follower's, and may lack the latest outages";
+        let (live, now_ms) = (self.core.presence.live(), self.core.clock.wall_ms());
+        let lacks_reports = !self.core.is_leader()
+            || live.is_none_or(|live| live.has_unheard || now_ms.abs_diff(live.at_ms) > REPORTS_AGE_MAX_MS);
+        let is_active = status.quorum && !self.core.is_standby();
+        if lacks_reports && is_active && self.core.handle.view().state().mesh.uses_heartbeats() {
+            let summary = match self.core.is_leader() {
+                true => "the leader lacks the latest reports of peers".to_owned(),
+                false => "the leader did not respond".to_owned(),
+            };
+            let detail = "this status may lack the latest outages";
             status.findings.push(finding(
                 "LEADER_UNREACHABLE",
                 WARNING,
@@ -255,12 +263,26 @@ impl Api {
 }
 
 /// Removes the finding of a mass silence, and returns it for each service that the records show as silent.
-fn split_mass_silence(found: &mut Vec<Finding>, mesh: &MeshState) -> Vec<Finding> {
+///
+/// Silent peers may still serve, so it is only a warning until that silence makes a shard of the service overdue.
+fn split_mass_silence(found: &mut Vec<Finding>, mesh: &MeshState, survey: &Survey) -> Vec<Finding> {
     let Some(index) = found.iter().position(|one| one.name == MASS_SILENCE) else {
         return Vec::new();
     };
     let services = MassSilence::by_service(mesh).map(|(service, _)| service.map_or("", |id| id.as_str()));
-    let split = Vec::from_iter(services.map(|service| in_service(found[index].clone(), service)));
+    let is_down = |group: &Group| group.overdue > 0 && group.outage.cause == Cause::OwnerSilent;
+    let down = survey
+        .namespaces
+        .iter()
+        .filter(|(_, one)| one.groups.iter().any(is_down));
+    let down = BTreeSet::from_iter(down.filter_map(|(id, _)| Some(mesh.namespace(id)?.service_name())));
+    let split = Vec::from_iter(services.map(|service| {
+        let mut silence = in_service(found[index].clone(), service);
+        if !service.is_empty() && !down.contains(service) {
+            WARNING.clone_into(&mut silence.severity);
+        }
+        silence
+    }));
     if !split.is_empty() {
         found.remove(index);
     }

@@ -7,7 +7,7 @@ use statemachine::{
     MeshState,
     plan::zones,
     record::{Health, Namespace, PastOutage, PeerStatus, duration_text},
-    serving::{Cause, Coverage, Group, Judge, Live, Survey, Traffic},
+    serving::{Cause, Coverage, Group, Judge, Live, Outage, State, Survey, Traffic},
 };
 
 use super::{CRITICAL, NOTICE, WARNING, count, finding, in_namespace, in_service};
@@ -20,16 +20,18 @@ const FAILURE_LIMITS: [(&str, u64, u64); 2] = [(CRITICAL, 50, 10), (WARNING, 5, 
 pub(super) fn findings(mesh: &MeshState, survey: &Survey, live: Option<&Live>) -> Vec<Finding> {
     let (mut found, now_ms) = (Vec::new(), survey.at_ms);
     let judge = Judge::new(mesh, live, now_ms);
-    let mut crowded = BTreeMap::new();
+    let (mut crowded, mut unserved) = (BTreeMap::new(), BTreeMap::new());
     for shard in zones::crowded_shards(mesh) {
         crowded.entry(&shard.id.namespace).or_insert((0, &shard.id)).0 += 1;
     }
     for namespace in mesh.namespaces_after(None) {
         let id = &namespace.id;
-        let present = survey
-            .namespaces
-            .get(id)
-            .map(|coverage| of_coverage(mesh, namespace, coverage, now_ms));
+        let coverage = survey.namespaces.get(id);
+        let present = coverage.map(|coverage| of_coverage(mesh, namespace, coverage, now_ms));
+        if let Some(group) = coverage.and_then(|coverage| coverage.groups.iter().find(|group| takes_no_requests(group)))
+        {
+            unserved.insert(namespace.service_name(), (namespace, &group.outage));
+        }
         let past = judge
             .observations(id)
             .and_then(|observed| of_past(namespace, observed.last_outage?, now_ms));
@@ -44,8 +46,21 @@ pub(super) fn findings(mesh: &MeshState, survey: &Survey, live: Option<&Live>) -
     }
     let traffic = live.into_iter().flat_map(|live| &live.traffic);
     let running = traffic.filter(|(service, _)| !mesh.is_service_stopped(service));
-    found.extend(running.filter_map(|(service, traffic)| of_traffic(service, traffic)));
+    for mut failing in running.filter_map(|(service, traffic)| of_traffic(service, traffic)) {
+        // A request that reaches no owner counts at the peer that has received it, which is not at fault.
+        if let Some((namespace, outage)) = unserved.get(failing.service.as_str()) {
+            failing.detail = format!("a shard of {} is unserved: {}", namespace.id, outage.describe());
+            failing.hint = hint(mesh, namespace, outage.cause);
+        }
+        found.push(failing);
+    }
     found
+}
+
+/// Returns true if requests cannot reach the service of these shards, and no ordinary move explains that.
+fn takes_no_requests(group: &Group) -> bool {
+    let Outage { state, cause, .. } = group.outage;
+    state == State::Unserved && cause != Cause::RequestsFail && (group.notable > 0 || !cause.is_part_of_move())
 }
 
 fn of_coverage(mesh: &MeshState, namespace: &Namespace, coverage: &Coverage, now_ms: u64) -> [Option<Finding>; 3] {
@@ -101,9 +116,11 @@ fn hint(mesh: &MeshState, namespace: &Namespace, cause: Cause) -> String {
             "dead-peer"
         }
         Cause::RolledBack => "rolled-back-disks",
-        Cause::ControlPlaneDown => "leader-loss",
+        Cause::ControlPlaneDown | Cause::Unwatched => "leader-loss",
         Cause::LeaseExpired => "dead-peer",
-        Cause::CrashLoop | Cause::StartFailed | Cause::Starting | Cause::RequestsFail => "failing-shards",
+        Cause::CrashLoop | Cause::StartFailed | Cause::Starting | Cause::RequestsFail | Cause::ServiceStalled => {
+            "failing-shards"
+        }
         Cause::Moving | Cause::Draining => "stuck-move",
     };
     format!(
@@ -120,7 +137,7 @@ fn of_past(namespace: &Namespace, outage: PastOutage, now_ms: u64) -> Option<Fin
             "keys of {id} were down for {length}, until {} ago",
             duration_text(ago_ms)
         );
-        let detail = format!("the first cause was {}", outage.cause.as_str());
+        let detail = format!("the cause was {}", outage.cause.as_str());
         finding(
             "RECENT_OUTAGE",
             NOTICE,

@@ -25,6 +25,7 @@ fn parse_one(obstacle: &v1::Obstacle) -> Option<Obstacle> {
             Kind::Unreachable => ObstacleKind::Unreachable(obstacle.peer.parse().ok()?),
             Kind::Draining => ObstacleKind::Draining,
             Kind::Holding => ObstacleKind::Holding,
+            Kind::Stalled => ObstacleKind::Stalled,
         },
         namespace: match obstacle.namespace.as_str() {
             "" if obstacle.shards.is_empty() => None,

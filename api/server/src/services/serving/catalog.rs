@@ -1,12 +1,12 @@
 //! Groups the survey of shards, the peers and their reports by service.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 use proto::v1::service::Peers;
 use statemachine::{
     MeshState,
     record::{Health, Namespace, NamespacePhase},
-    serving::{Cause, Group, Live, Survey, Traffic},
+    serving::{Cause, Group, Judge, Live, Survey, Traffic},
 };
 
 /// The services at one moment. A service exists while it has a namespace.
@@ -61,6 +61,23 @@ impl<'a> Catalog<'a> {
             .filter(|one| !self.groups(one).iter().any(is_all_disabled))
             .fold((0.0, 0_u32), |(sum, count), one| (sum + self.served_in(one), count + 1));
         sum / f64::from(count.max(1))
+    }
+
+    /// Returns the last time in which a service lost its leases with the control plane, and the share that needed none.
+    pub(super) fn time_without_leases(&self, service: &str) -> Option<(Range<u64>, f64)> {
+        let judge = Judge::new(self.mesh, self.live.as_deref(), self.survey.at_ms);
+        let namespaces = self.namespaces.get(service)?;
+        let observed = namespaces.iter().filter_map(|one| judge.observations(&one.id));
+        let times = Vec::from_iter(observed.filter_map(|observed| {
+            let lost = observed.entries.iter();
+            let lost = lost.filter(|entry| entry.cause == Cause::ControlPlaneDown && entry.is_certain);
+            lost.filter_map(|entry| Some(entry.since_ms..entry.until_ms?))
+                .min_by_key(|time| time.end)
+        }));
+        Some((
+            times.first()?.clone(),
+            1.0 - times.len() as f64 / namespaces.len() as f64,
+        ))
     }
 
     pub(super) fn traffic(&self, service: &str) -> Option<&Traffic> {

@@ -132,5 +132,10 @@ impl Api {
             .names()
             .map(|name| (name, catalog.served(name), catalog.traffic(name)));
         self.trends.record(self.core.clock.wall_ms(), readings);
+        for name in catalog.names() {
+            if let Some((gap_ms, served)) = catalog.time_without_leases(name) {
+                self.trends.fill_gap(name, gap_ms, served);
+            }
+        }
     }
 }

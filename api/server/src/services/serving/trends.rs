@@ -2,6 +2,7 @@
 
 use std::{
     collections::{BTreeMap, VecDeque},
+    ops::Range,
     time::Duration,
 };
 
@@ -146,6 +147,30 @@ impl Trends {
         counters.retain(|label, _| !previous.contains_key(label));
     }
 
+    /// Records a service's share during a time without samples.
+    pub(super) fn fill_gap(&self, name: &str, gap_ms: Range<u64>, served: f64) {
+        let mut samples = self.0.lock();
+        let now = samples.last_wall_ms.unwrap_or(0) / MINUTE_MS;
+        let Some(Trend { minutes, .. }) = samples.services.get_mut(name) else {
+            return;
+        };
+        let first = (gap_ms.start / MINUTE_MS).max(now.saturating_sub(MINUTES - 1));
+        for number in first..=now.min(gap_ms.end / MINUTE_MS) {
+            match minutes.binary_search_by_key(&number, |minute| minute.number) {
+                Ok(index) => minutes[index].lowest_served = served.min(minutes[index].lowest_served),
+                Err(index) => {
+                    let minute = Minute {
+                        number,
+                        lowest_served: served,
+                        has_gap: true,
+                        requests: Requests::default(),
+                    };
+                    minutes.insert(index, minute);
+                }
+            }
+        }
+    }
+
     /// Returns a service's minutes. One with a gap is never shown as fully served.
     pub(super) fn last_hour(&self, name: &str) -> Vec<service::Sample> {
         let samples = self.0.lock();
@@ -188,6 +213,9 @@ mod tests {
         let shares = Vec::from_iter(hour.iter().map(|one| (one.at.unwrap().seconds / 60, one.served)));
         assert_eq!(shares[..3], [(60, 1.0), (61, 0.25), (64, 1.0)]);
         assert_eq!((hour.len(), hour[0].traffic.unwrap().requests_per_second), (58, 5.0));
+        trends.fill_gap("a", 0..3_790_000, 0.5);
+        let shares = Vec::from_iter(trends.last_hour("a").iter().map(|one| one.served));
+        assert_eq!((shares.len(), &shares[..5]), (60, &[0.5, 0.25, 0.5, 0.5, 1.0][..]));
         trends.record(7_200_000, std::iter::empty());
         assert!(trends.last_hour("a").is_empty() && trends.counters().is_empty());
     }
