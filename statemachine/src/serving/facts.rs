@@ -136,8 +136,10 @@ impl<'a> Facts<'a> {
             _ if recovery.has_crashed => self.found(State::Unserved, or_loop(Cause::OwnerCrashed), changed_ms),
             (Health::Suspect | Health::Dead, _) => {
                 let (heard_ms, expiry_ms) = self.silence(owner);
-                // The leader knows of leases that are longer than the present setting.
-                let is_doubted = self.running(at_ms).any(|entry| entry.cause == Cause::OwnerSilent);
+                // The leader knows of leases that are longer than the present setting, or are from a lost history.
+                let is_doubted = self
+                    .running(at_ms)
+                    .any(|entry| matches!(entry.cause, Cause::OwnerSilent | Cause::LeasesPaused));
                 let has_expired = owner.health == Health::Dead || (at_ms >= expiry_ms && !is_doubted);
                 match has_expired && self.namespace.ownership == Ownership::Exclusive {
                     true => self.found(State::Unserved, Cause::OwnerSilent, heard_ms),
@@ -187,7 +189,7 @@ impl<'a> Facts<'a> {
             Cause::Draining | Cause::ServiceStopped => return None,
             Cause::ControlPlaneDown | Cause::LeaseExpired if !needs_lease => return None,
             // The lost history may have given the shard to another peer, and no shard starts without a lease.
-            Cause::RolledBack | Cause::LeasesPaused => needs_lease,
+            Cause::RolledBack | Cause::LeasesPaused => needs_lease && owner.health != Health::Suspect,
             _ => entry.is_certain,
         };
         // A peer may have got the shard after its trouble began.

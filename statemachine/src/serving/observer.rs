@@ -1,13 +1,17 @@
 //! One leader's observations, without IO. The caller supplies heartbeats and time, and proposes the writes.
 
-use std::{collections::BTreeMap, mem, sync::Arc};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    mem,
+    sync::Arc,
+};
 
 use super::{
     LEVEL,
     judge::Judge,
     merge::{ENDED_KEPT_MS, TOLERANCE_MS, kept_around, merge},
     outage::{Outage, State},
-    reported::{Entries, Reader, Resumption, evidence_of},
+    reported::{Entries, Reader, Resumption, evidence_of, lacks},
     tracks::{Evidence, Sighting, Tracks, is_relapse, remember},
     traffic::{Meters, Traffic},
     unwatched::Unwatched,
@@ -20,6 +24,8 @@ use crate::{
 
 /// No ordinary election takes longer.
 const ELECTION_MS: u64 = 3_000;
+/// Only the shards of a peer whose view is older than this are compared with that view.
+const VIEW_LAG_MS: u64 = 4_000;
 /// The shortest time between two writes of a namespace's record.
 const WRITE_GAP_MS: u64 = 2_000;
 /// The time between its writes after a burst of [`WRITE_BURST`].
@@ -121,6 +127,8 @@ pub struct Observer {
     /// The mesh time of the first pass.
     began_ms: u64,
     last: Option<Stamp>,
+    /// The mesh time and the revision of each recent pass.
+    revisions: VecDeque<(u64, Revision)>,
     /// The wall clock after its last jump. Earlier times in records are from another clock.
     jumped_ms: u64,
 }
@@ -131,6 +139,7 @@ impl Observer {
         let Input { mesh, now, .. } = *input;
         self.follow_time(input);
         self.follow_namespaces(mesh);
+        let aged = self.aged_revision(input);
         let resumption = mem::take(&mut self.resumption);
         let mut reader = Reader::new(input, &resumption);
         let has_unheard = reader.read_unheard();
@@ -144,7 +153,10 @@ impl Observer {
                 continue;
             };
             self.meters.read(peer, heartbeat, self.began_ms, now.mesh_time_ms);
-            reader.read(peer, heartbeat);
+            reader.read(peer, heartbeat, self.unwatched.as_ref());
+            if peer.health == Health::Alive && lacks(heartbeat, aged) {
+                reader.read_lag(peer, heartbeat);
+            }
             if !heartbeat.report.obstacles.is_empty() {
                 self.live.obstructed.insert(id.clone(), Arc::clone(heartbeat));
             }
@@ -244,6 +256,20 @@ impl Observer {
                 *time_ms = time_ms.saturating_add(now.wall_ms).saturating_sub(expected_ms);
             }
         }
+    }
+
+    /// Returns the revision that every peer's last heartbeat should have seen.
+    fn aged_revision(&mut self, input: &Input<'_>) -> Revision {
+        let now_ms = input.now.mesh_time_ms;
+        self.revisions.push_back((now_ms, input.mesh.position().revision));
+        while self
+            .revisions
+            .get(1)
+            .is_some_and(|(at_ms, _)| at_ms + VIEW_LAG_MS <= now_ms)
+        {
+            self.revisions.pop_front();
+        }
+        self.revisions[0].1
     }
 
     /// Forgets deleted namespaces, and continues from the stored records of the others.

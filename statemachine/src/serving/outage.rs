@@ -56,7 +56,7 @@ impl Outage {
         let age_ms = now_ms.saturating_sub(self.since_ms);
         match (self.state, self.cause) {
             (State::Stopped, _) => false,
-            (_, Cause::OwnerSilent | Cause::ControlPlaneDown | Cause::LeasesPaused) => true,
+            (_, Cause::OwnerCrashed | Cause::OwnerSilent | Cause::ControlPlaneDown | Cause::LeasesPaused) => true,
             (_, Cause::NoHeartbeats) => age_ms >= grace_ms(settings),
             _ => age_ms >= NOTABLE_MS,
         }

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use statemachine_rules::is_planted;
 
-use super::{observer::Input, tracks::Evidence, traffic::Meters};
+use super::{observer::Input, tracks::Evidence, traffic::Meters, unwatched::Unwatched};
 use crate::{
-    NamespaceId, PeerId,
+    NamespaceId, PeerId, Revision,
     presence::{Condition, FAILURE_CHARS_MAX, HeartbeatState, Obstacle, ObstacleKind, ShardCall},
     record::{Cause, Health, MoveStep, Namespace, Observation, Ownership, Peer, Shard, ShardId},
 };
@@ -67,6 +67,11 @@ fn quote(peer: &PeerId, words: &str) -> String {
         .collect()
 }
 
+/// Returns true if a peer's view lacks a revision. One that reports no view sends 0.
+pub(super) fn lacks(heartbeat: &HeartbeatState, revision: Revision) -> bool {
+    (1..revision.0).contains(&heartbeat.report.seen_revision.0)
+}
+
 /// Returns the evidence from an owner's heartbeats that it has served a shard since a time.
 pub(super) fn evidence_of(input: &Input<'_>, meters: &Meters, shard: &Shard, since_ms: u64) -> Evidence {
     let is_alive = |id: &&PeerId| input.mesh.peer(id).is_some_and(|peer| peer.health == Health::Alive);
@@ -77,10 +82,7 @@ pub(super) fn evidence_of(input: &Input<'_>, meters: &Meters, shard: &Shard, sin
         return Evidence::Missing;
     };
     let is_after = |at_ms: u64| input.wall_ms_of(heartbeat.last_ms) >= at_ms + REPORTED_AFTER_MS;
-    // A peer that reports no view sends 0.
-    let lacks_shard = (1..shard.meta.changed.revision.0).contains(&heartbeat.report.seen_revision.0);
-    match lacks_shard {
-        true if is_after(shard.meta.changed_wall_ms) => Evidence::Lagging,
+    match lacks(heartbeat, shard.meta.changed.revision) {
         false if input.wall_ms_of(meters.answered_ms(owner)) > since_ms => Evidence::Success,
         false if is_after(since_ms) => Evidence::Heartbeat,
         _ => Evidence::Missing,
@@ -117,26 +119,12 @@ impl<'a> Reader<'a> {
         }
     }
 
-    pub fn read(&mut self, peer: &'a Peer, heartbeat: &'a HeartbeatState) {
+    pub fn read(&mut self, peer: &'a Peer, heartbeat: &'a HeartbeatState, unwatched: Option<&Unwatched>) {
         let (mesh, report) = (self.input.mesh, &heartbeat.report);
         let is_recent = heartbeat.last_ms + RECENT_MS > self.input.now.mesh_time_ms;
         let is_present = peer.health == Health::Alive || (peer.health == Health::Suspect && is_recent);
         let heard_ms = self.input.wall_ms_of(heartbeat.last_ms);
-        let is_newly_suspect =
-            peer.health == Health::Suspect && peer.health_since_ms + RECENT_MS > self.input.now.mesh_time_ms;
-        // A leader that stalls or is strained suspects a peer later than its record implies.
-        let implied_ms = peer
-            .meta
-            .changed_wall_ms
-            .saturating_sub(mesh.settings().presence_suspect_after_ms);
-        if is_newly_suspect && heard_ms + LATE_SUSPICION_MS <= implied_ms {
-            let doubt = Observation {
-                until_ms: Some(peer.meta.changed_wall_ms),
-                is_certain: false,
-                ..Observation::new(Cause::OwnerSilent, heard_ms)
-            };
-            self.add_to_owned(&peer.id, &doubt, |_| true);
-        }
+        self.read_late_suspicion(peer, heard_ms);
         if !is_present || self.resumption.is_outdated(Some(heartbeat)) || is_planted("ignored-obstacles") {
             return;
         }
@@ -177,10 +165,61 @@ impl<'a> Reader<'a> {
                         self.add(namespace, obstacle, entry);
                     }
                 }
+                // It has lost its shards since.
+                (_, None) if entry.until_ms.is_some() && mesh.owned_count(&peer.id) == 0 => {
+                    for namespace in unwatched.iter().flat_map(|one| one.namespaces_of(&peer.id)) {
+                        mesh.namespace(namespace)
+                            .into_iter()
+                            .for_each(|one| self.add(one, obstacle, entry.clone()));
+                    }
+                }
                 (_, None) => mesh
                     .owned_namespaces(&peer.id)
                     .for_each(|one| self.add(one, obstacle, entry.clone())),
             }
+        }
+    }
+
+    /// A leader that stalls or is strained suspects a peer later than its record implies.
+    fn read_late_suspicion(&mut self, peer: &Peer, heard_ms: u64) {
+        let mesh = self.input.mesh;
+        let is_newly_suspect =
+            peer.health == Health::Suspect && peer.health_since_ms + RECENT_MS > self.input.now.mesh_time_ms;
+        let implied_ms = peer
+            .meta
+            .changed_wall_ms
+            .saturating_sub(mesh.settings().presence_suspect_after_ms);
+        if is_newly_suspect && heard_ms + LATE_SUSPICION_MS <= implied_ms {
+            let doubt = Observation {
+                until_ms: Some(peer.meta.changed_wall_ms),
+                is_certain: false,
+                ..Observation::new(Cause::OwnerSilent, heard_ms)
+            };
+            self.add_to_owned(&peer.id, &doubt, |_| true);
+        }
+    }
+
+    /// Adds a doubt for the shards that a peer's view has lacked for a while. It cannot report on those.
+    pub fn read_lag(&mut self, peer: &Peer, heartbeat: &HeartbeatState) {
+        let (mesh, heard_ms) = (self.input.mesh, self.input.wall_ms_of(heartbeat.last_ms));
+        let mut doubts = BTreeMap::new();
+        for shard in mesh.owned_after(&peer.id, None).filter(|shard| shard.moving.is_none()) {
+            let changed_ms = shard.meta.changed_wall_ms;
+            if lacks(heartbeat, shard.meta.changed.revision) && heard_ms >= changed_ms + REPORTED_AFTER_MS {
+                let doubt = doubts.entry(&shard.id.namespace).or_insert_with(|| Observation {
+                    owner: Some(peer.id.clone()),
+                    is_certain: false,
+                    ..Observation::new(Cause::Starting, changed_ms)
+                });
+                doubt.since_ms = doubt.since_ms.min(changed_ms);
+                doubt
+                    .keys
+                    .extend(mesh.range_of(shard).map(|range| (range.first, range.last)));
+            }
+        }
+        for (namespace, mut doubt) in doubts {
+            join_ranges(&mut doubt.keys);
+            self.entries.entry(namespace.clone()).or_default().push(doubt);
         }
     }
 

@@ -21,8 +21,6 @@ const DOUBT_AFTER_MS: u64 = 8_000;
 /// The evidence that an owner serves a shard that has looked served since some time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Evidence {
-    /// Its view lacks the shard's last change.
-    Lagging,
     Missing,
     /// It has sent a heartbeat that would have named a slow start, or none can be expected.
     Heartbeat,
@@ -253,10 +251,6 @@ impl Tracks {
             let until_ms = *track.served_ms.get_or_insert(now_ms);
             let is_over = track.is_over(now_ms);
             let evidence = evidence(last, until_ms);
-            if evidence == Evidence::Lagging && !is_over {
-                track.served_ms = None;
-                track.relapse.get_or_insert_with(|| doubt(until_ms));
-            }
             let is_proven = match track.relapse.as_ref().map(|one| one.cause) {
                 // An owner that cannot start one shard still answers for its others.
                 Some(Cause::StartFailed) => false,

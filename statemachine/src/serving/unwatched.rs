@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::observer::Input;
 use crate::{
     MeshState, NamespaceId, PeerId,
-    presence::Reports,
+    presence::{Condition, Reports},
     record::{Cause, Health, Observation, Peer},
 };
 
@@ -79,6 +79,12 @@ impl Unwatched {
         }
     }
 
+    /// Returns the namespaces in which a peer may have owned shards.
+    pub fn namespaces_of(&self, peer: &PeerId) -> Vec<&NamespaceId> {
+        let owned = self.owners.iter().filter(|(_, owners)| owners.contains(peer));
+        owned.map(|(namespace, _)| namespace).collect()
+    }
+
     /// Returns a doubt for each owner without two heartbeats since the mesh time `resumed_ms`. An empty one withdraws it.
     pub fn doubts(&mut self, mesh: &MeshState, reports: &Reports, resumed_ms: u64) -> Vec<(NamespaceId, Observation)> {
         let is_original = |peer: &&Peer| peer.joined.as_ref().is_none_or(|one| one.at.wall_ms <= self.lost_ms);
@@ -87,12 +93,14 @@ impl Unwatched {
                 .filter(is_original)
                 .map_or(Health::Dead, |peer| peer.health)
         };
+        // A leaving peer does not report since when it has served nothing.
         let has_survived = |id: &&PeerId| {
             health(id) != Health::Dead
-                && reports
-                    .get(*id)
-                    .is_some_and(|state| state.last_ms >= resumed_ms && state.steady >= 2)
+                && reports.get(*id).is_some_and(|state| {
+                    state.last_ms >= resumed_ms && state.steady >= 2 && state.report.condition != Condition::Leaving
+                })
         };
+        let is_gone = |id: &PeerId| health(id) != Health::Alive && !mesh.peer(id).is_some_and(Peer::is_stopped);
         let cause = if self.is_long {
             Cause::Unwatched
         } else {
@@ -107,7 +115,7 @@ impl Unwatched {
             for id in owners.iter().filter(|_| owners.len() <= OWNERS_MAX) {
                 let until_ms = match self.survivors.contains(id) {
                     true => self.since_ms,
-                    false if self.is_long || health(id) != Health::Alive => self.until_ms,
+                    false if self.is_long || is_gone(id) => self.until_ms,
                     false => continue,
                 };
                 let doubt = Observation {

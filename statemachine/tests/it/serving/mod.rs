@@ -285,3 +285,17 @@ fn long_outage_does_not_end_by_time_while_its_new_owner_is_unheard() {
     leader.wait(8_000);
     assert_eq!(leader.sees(0), Some((State::Uncertain, Cause::Starting, 20)));
 }
+
+#[test]
+fn new_leader_doubts_the_shards_that_a_live_owner_has_not_seen() {
+    let mut leader = Leader::new(2, Ownership::Exclusive);
+    leader.report(1).seen_revision = statemachine::Revision(1);
+    leader.elect();
+    leader.wait(PASS_MS);
+    let seen = [0, 1].map(|peer| {
+        leader
+            .sees(leader.shard_of(peer))
+            .map(|(state, cause, _)| (state, cause))
+    });
+    assert_eq!(seen, [None, Some((State::Uncertain, Cause::Starting))]);
+}

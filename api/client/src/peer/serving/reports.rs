@@ -83,6 +83,9 @@ impl Serving {
                 .unstarted()
                 .filter(|shard| !is_lease_lost || core.is_affinity_shard(shard));
             obstacles.set_waiting(&waiting.collect(), detail, now);
+            if !core.has_view() && !is_lease_lost {
+                obstacles.begin(Subject::Service(Kind::Starting), now, detail);
+            }
             obstacles.report(now)
         })
     }

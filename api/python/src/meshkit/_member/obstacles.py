@@ -43,6 +43,7 @@ class Subject(NamedTuple):
 
 
 LEASE = Subject(v1.Obstacle.NO_LEASE)
+NO_VIEW = Subject(v1.Obstacle.STARTING)
 _REQUESTS = Subject(v1.Obstacle.FAILING)
 
 

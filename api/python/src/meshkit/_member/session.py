@@ -30,7 +30,7 @@ from meshkit._member.callbacks import Callbacks
 from meshkit._member.claims import ClaimTable
 from meshkit._member.core import Core, Phase
 from meshkit._member.model import Report, StopReason
-from meshkit._member.obstacles import LEASE, Subject
+from meshkit._member.obstacles import LEASE, NO_VIEW, Subject
 from meshkit._member.ranges import Span
 from meshkit._member.tasks import Tasks
 from meshkit._member.view import STOPPING, Position
@@ -121,6 +121,8 @@ class Session:
         if self._settled >= before + _PAUSE_MIN_S:
             self._obstacles.on_pause(before)
         core = self.core
+        if core.view_position is not None:
+            self._obstacles.end(NO_VIEW)
         # A preparation may take long, so a change of following does not queue behind it.
         for action in sorted(core.settle(self._now()), key=lambda action: isinstance(action, Prepare)):
             self._execute(action)
@@ -161,6 +163,8 @@ class Session:
             if shards.gate.is_open
             else "it waits for a lease or a current view",
         )
+        if self.core.view_position is None and not is_lease_lost:
+            self._obstacles.begin(NO_VIEW, "it has no view of its shards")
         return self._obstacles.report()
 
     def _end_deferral(self, shard: Span, is_drained: bool) -> None:
