@@ -146,6 +146,17 @@ step_recipes() {
     pytest_in agent/tests/recipes.py
 }
 
+step_gateways() {
+    needs nginx haproxy traefik typescript
+    pytest_in agent/tests/gateways.py
+}
+
+# Compares generated requests on their way through nginx and through agents.
+step_differences() {
+    needs nginx typescript
+    pytest_in agent/tests/differences.py
+}
+
 # Sends generated requests to the REST API.
 step_contract() {
     needs contract
@@ -158,6 +169,24 @@ step_upgrade() { cargo_test --test e2e "$UPGRADE_TEST"; }
 
 # Isolates a hot key in a new fleet, with default settings.
 step_hotkey() { cargo_test --test e2e "$HOT_KEY_TEST"; }
+
+# Packages the built programs, and runs the quick start from the unpacked files.
+step_packages() {
+    needs debian isolation sdk
+    limited scripts/package/test.sh "$PROGRAMS" "$log/packages"
+}
+
+# Renders and validates the Helm chart. Then installs it under a real API server, with pods as local processes.
+step_kubernetes() {
+    local validator
+    needs helm schemas
+    validator=$(schemas)
+    scripts/manifests.sh --check
+    PATH=$validator/bin:$PATH PYTHONPATH=$validator limited python3 -B tests/kubernetes/rendering.py
+    count 1 0
+    needs "${CLUSTER_NEEDS[@]}"
+    count_pytest tests/kubernetes/run.sh tests/kubernetes/test_joining.py
+}
 
 # Upgrades, damages and restores the Helm chart's cluster, on the real image. Each file has its own API server and deadline.
 step_chart() {

@@ -91,23 +91,6 @@ step_fencing() {
     pytest_in agent/tests/fencing.py
 }
 
-step_gateways() {
-    needs nginx haproxy traefik typescript
-    pytest_in agent/tests/gateways.py
-}
-
-# Compares generated requests on their way through nginx and through agents.
-step_differences() {
-    needs nginx typescript
-    pytest_in agent/tests/differences.py
-}
-
-# Takes Hocuspocus through a scale-out, a deploy, a scale-in and kills. `./check long` runs all recipes.
-step_hocuspocus() {
-    needs haproxy recipes
-    pytest_in 'agent/tests/recipes.py::test_recipe_keeps_acknowledged_writes_and_running_calls[documents]'
-}
-
 pytest_in() {
     needs sdk
     count_pytest scripts/python.sh -m pytest "$1"
@@ -167,24 +150,6 @@ step_browser() {
 step_readme() {
     needs isolation sdk
     limited scripts/readme.sh "$PROGRAMS" "$log/readme"
-}
-
-# Packages the built programs, and runs the quick start from the unpacked files.
-step_packages() {
-    needs debian isolation sdk
-    limited scripts/package/test.sh "$PROGRAMS" "$log/packages"
-}
-
-# Renders and validates the Helm chart. Then installs it under a real API server, with pods as local processes.
-step_kubernetes() {
-    local validator
-    needs helm schemas
-    validator=$(schemas)
-    scripts/manifests.sh --check
-    PATH=$validator/bin:$PATH PYTHONPATH=$validator limited python3 -B tests/kubernetes/rendering.py
-    count 1 0
-    needs "${CLUSTER_NEEDS[@]}"
-    count_pytest tests/kubernetes/run.sh tests/kubernetes/test_joining.py
 }
 
 # Runs the whole guided tour on free ports, in a temporary folder.
