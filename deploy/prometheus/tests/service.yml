@@ -185,7 +185,7 @@ tests:
       - series: 'meshkit_finding{job="mesh", instance="a1", name="SERVICE_STOPPED", severity="notice", service="orders", namespace="eu"}'
         values: 1x60
       - series: 'meshkit_finding{job="mesh", instance="a1", name="SHARDS_INTERRUPTED", severity="warning", service="carts", namespace="carts"}'
-        values: 1x60
+        values: _x45 1x6 stale 1x7
     promql_expr_test:
       - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
         eval_time: 15m
