@@ -145,11 +145,6 @@ impl Obstacles {
         shards.collect()
     }
 
-    /// Records that the peer has learned which shards it owns.
-    pub(super) fn on_view(&mut self) {
-        self.end(&Subject::Service(Kind::Starting), Instant::now());
-    }
-
     /// Replaces the shards that wait for their start.
     pub(super) fn set_waiting(&mut self, shards: &BTreeSet<&ShardKey>, detail: &str, now: Instant) {
         let is_over = |subject: &&Subject| matches!(subject, Subject::Waiting(shard) if !shards.contains(shard));

@@ -22,7 +22,6 @@ use super::{
     Condition, Peer, Report, Resizing, Serving, Shard,
     core::Core,
     event::{Event, ShardKey},
-    obstacles::Obstacles,
     wire::{PERIOD_MAX, duration},
 };
 use crate::{
@@ -265,13 +264,8 @@ impl PeerTask {
         }
         let actions = self.core.on(now, event);
         let has_view = self.core.has_view();
-        if self
-            .contact
-            .send_if_modified(|contact| std::mem::replace(&mut contact.has_view, has_view) != has_view)
-            && has_view
-        {
-            self.peer.serving.with_obstacles(Obstacles::on_view);
-        }
+        self.contact
+            .send_if_modified(|contact| std::mem::replace(&mut contact.has_view, has_view) != has_view);
         // Requests must be refused before the program is asked to stop a shard.
         let swaps = self.resizing == Resizing::Swap;
         let holds = self.peer.serving.update(&self.core, self.started, &actions, swaps);

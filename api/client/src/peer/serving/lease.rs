@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use proto::v1::obstacle::Kind;
 use tokio::time::Instant;
 
 use super::table::Table;
@@ -62,6 +63,12 @@ impl Table {
             let cause = self.loss_cause();
             tracing::warn!(peer, cause, "lease lost: exclusive shards stop until it is renewed");
             obstacles.begin(Subject::Lease, until.min(now), cause);
+        }
+        let first_start = Subject::Service(Kind::Starting);
+        if obstacles.since(&first_start).is_some()
+            && (self.is_confirmed || (core.has_view() && core.unstarted().next().is_none()))
+        {
+            obstacles.end(&first_start, now);
         }
         if let Some(since) = obstacles.since(&Subject::Lease).filter(|_| self.is_confirmed) {
             let after = duration::format(Duration::from_millis((now - since).as_millis() as u64));

@@ -82,8 +82,10 @@ impl Serving {
             let waiting = core
                 .unstarted()
                 .filter(|shard| !is_lease_lost || core.is_affinity_shard(shard));
-            obstacles.set_waiting(&waiting.collect(), detail, now);
-            if !core.has_view() && !is_lease_lost {
+            if core.is_confirmed() || is_lease_lost {
+                obstacles.set_waiting(&waiting.collect(), detail, now);
+            } else if !core.has_view() || waiting.count() > 0 {
+                // It has never served. One obstacle of all shards also outlasts their splits.
                 obstacles.begin(Subject::Service(Kind::Starting), now, detail);
             }
             obstacles.report(now)

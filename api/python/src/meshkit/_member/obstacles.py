@@ -43,7 +43,7 @@ class Subject(NamedTuple):
 
 
 LEASE = Subject(v1.Obstacle.NO_LEASE)
-NO_VIEW = Subject(v1.Obstacle.STARTING)
+FIRST_START = Subject(v1.Obstacle.STARTING)
 _REQUESTS = Subject(v1.Obstacle.FAILING)
 
 

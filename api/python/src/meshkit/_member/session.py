@@ -30,7 +30,7 @@ from meshkit._member.callbacks import Callbacks
 from meshkit._member.claims import ClaimTable
 from meshkit._member.core import Core, Phase
 from meshkit._member.model import Report, StopReason
-from meshkit._member.obstacles import LEASE, NO_VIEW, Subject
+from meshkit._member.obstacles import FIRST_START, LEASE, Subject
 from meshkit._member.ranges import Span
 from meshkit._member.tasks import Tasks
 from meshkit._member.view import STOPPING, Position
@@ -42,6 +42,7 @@ _ACKS_MAX = 16
 # The session runs at least this often, so a gap of _PAUSE_MIN_S shows that its event loop did not.
 _SETTLE_GAP_MAX_S = 2
 _PAUSE_MIN_S = 4
+_NOT_CONFIRMED = "it waits for a lease or a current view"
 _PERIOD_MAX_MS = 86_400_000
 _REFUSALS = frozenset({"not_found", "unauthenticated", "credential_expired", "scope_missing"})
 
@@ -121,8 +122,6 @@ class Session:
         if self._settled >= before + _PAUSE_MIN_S:
             self._obstacles.on_pause(before)
         core = self.core
-        if core.view_position is not None:
-            self._obstacles.end(NO_VIEW)
         # A preparation may take long, so a change of following does not queue behind it.
         for action in sorted(core.settle(self._now()), key=lambda action: isinstance(action, Prepare)):
             self._execute(action)
@@ -131,6 +130,9 @@ class Session:
         until = core.lease_until() if gate.is_open else None
         self._shared.claims.confirmed_until = -math.inf if until is None else self._began + until / 1000
         self._lease.update(self._peer, gate, self._shared.claims.confirmed_until)
+        is_waiting = self._obstacles.since(FIRST_START) is not None
+        if is_waiting and (gate.is_open or (core.view_position is not None and not core.shards.unstarted())):
+            self._obstacles.end(FIRST_START)
         if self._timer:
             self._timer.cancel()
         wake_at = core.wake_at()
@@ -157,14 +159,14 @@ class Session:
     def _report_obstacles(self) -> list[v1.Obstacle]:
         """They cover every shard that the peer should serve and does not."""
         is_lease_lost, shards = self._obstacles.since(LEASE) is not None, self.core.shards
-        self._obstacles.set_waiting(
-            {view.shard.key for view in shards.unstarted() if view.affinity or not is_lease_lost},
-            "an earlier request, stop or preparation is still running"
-            if shards.gate.is_open
-            else "it waits for a lease or a current view",
-        )
-        if self.core.view_position is None and not is_lease_lost:
-            self._obstacles.begin(NO_VIEW, "it has no view of its shards")
+        waiting = {view.shard.key for view in shards.unstarted() if view.affinity or not is_lease_lost}
+        if shards.gate.is_open:
+            self._obstacles.set_waiting(waiting, "an earlier request, stop or preparation is still running")
+        elif is_lease_lost:
+            self._obstacles.set_waiting(waiting, _NOT_CONFIRMED)
+        elif waiting or self.core.view_position is None:
+            # It has never served. One obstacle of all shards also outlasts their splits.
+            self._obstacles.begin(FIRST_START, _NOT_CONFIRMED)
         return self._obstacles.report()
 
     def _end_deferral(self, shard: Span, is_drained: bool) -> None:
