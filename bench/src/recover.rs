@@ -102,7 +102,6 @@ pub fn run(
         let mesh = Mesh::start_with(Options {
             nodes: 1,
             environment: environment.to_vec(),
-            ..Options::default()
         })?;
         report.why = runtime.block_on(why::measure(&mesh, plan))?;
     }
