@@ -245,7 +245,7 @@ def test_frozen_service_is_reported_until_it_continues(service: Service) -> None
     service.wait_for_finding("service_stalled")
     wait_for(lambda: service.shards()[0].serving.state == v1.Serving.UNCERTAIN)
     os.kill(pid, signal.SIGCONT)
-    wait_for(lambda: service.shards()[0].serving.state == v1.Serving.SERVED)
+    wait_for(lambda: not service.shards()[0].HasField("serving"))
     assert request(agent.port, "/echo/k").json()["pid"] == pid
 
 

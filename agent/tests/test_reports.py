@@ -137,6 +137,7 @@ def test_timeout_at_a_frozen_agent_reaches_the_mesh(service: Service) -> None:
     owner, other = service.pair()
     request(other.port, "/echo/k").json()
     owner.process.send_signal(signal.SIGSTOP)
+    os.waitid(os.P_PID, owner.process.pid, os.WSTOPPED)
     with socket.create_connection((HOST, other.port), 1.5) as client:
         client.sendall(b"GET /echo/k HTTP/1.1\r\n\r\n")
         with pytest.raises(TimeoutError):
