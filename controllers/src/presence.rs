@@ -28,7 +28,7 @@ use crate::controller::{Controller, Node, PassOutcome};
 /// Minimum interval between health checks. Every commit wakes this loop, and liveness needs no millisecond precision.
 const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 /// After a longer gap between two checks, this node has stalled and may have missed heartbeats.
-const STALL_MIN: Duration = Duration::from_millis(1_200);
+const STALL_MIN_MS: u64 = 1_200;
 /// Maximum number of commands per pass.
 const BATCHES_MAX: usize = 4;
 
@@ -38,8 +38,8 @@ pub(crate) struct Presence {
     next: Instant,
     /// True if the local state includes all commits of earlier leaders and all proposals of this one.
     is_current: bool,
-    /// The leadership in which the table began, and the time of the last check.
-    checked: Option<(Option<ServingPeriod>, Instant)>,
+    /// The leadership in which the table began, and the mesh time of the last check. Unlike timers, that counts suspends.
+    checked: Option<(Option<ServingPeriod>, u64)>,
     feed: HealthFeed,
     leases: Leases,
     pause: LeasePause,
@@ -71,8 +71,8 @@ impl Presence {
     ) -> Findings {
         let changes = (!mesh.is_frozen()).then(|| self.feed.advance(mesh));
         // Between two leaderships, another leader may have granted leases that this table does not know.
-        let checked = self.checked.replace((period, Instant::now()));
-        let has_gap = checked.is_some_and(|(before, at)| before != period || at.elapsed() > STALL_MIN);
+        let checked = self.checked.replace((period, now_ms));
+        let has_gap = checked.is_some_and(|(before, at_ms)| before != period || now_ms > at_ms + STALL_MIN_MS);
         self.heartbeats.evaluate(terms, outstanding, changes, has_gap, now_ms)
     }
 

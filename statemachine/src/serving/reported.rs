@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use statemachine_rules::is_planted;
 
-use super::{observer::Input, tracks::Evidence, traffic::Meters, unwatched::Unwatched};
+use super::{merge::TOLERANCE_MS, observer::Input, tracks::Evidence, traffic::Meters, unwatched::Unwatched};
 use crate::{
     NamespaceId, PeerId, Revision,
     presence::{Condition, FAILURE_CHARS_MAX, HeartbeatState, Obstacle, ObstacleKind, ShardCall},
@@ -19,6 +19,8 @@ const SURVIVED_MS: u64 = 1_000;
 const REPORTED_AFTER_MS: u64 = 1_000;
 /// A suspicion that is less late is not worth a write.
 const LATE_SUSPICION_MS: u64 = 2_000;
+/// After this many timely heartbeats of one peer, all others have had their chance.
+const STEADY_MIN: u32 = 3;
 
 /// The observations of each namespace.
 pub(super) type Entries = BTreeMap<NamespaceId, Vec<Observation>>;
@@ -103,6 +105,10 @@ pub(super) struct Reader<'a> {
     complaints: BTreeMap<&'a PeerId, Vec<Complaint<'a>>>,
     /// The number of live peers that each reporter cannot reach.
     targets: BTreeMap<&'a PeerId, usize>,
+    /// The live peers whose suspicion is overdue, with the mesh times of their last heartbeats.
+    overdue: Vec<(&'a PeerId, u64)>,
+    /// The last mesh time at which heartbeats arrived steadily.
+    listened_ms: u64,
     /// The shards whose start has failed on their owners, with the errors.
     pub failed_starts: BTreeMap<&'a ShardId, String>,
 }
@@ -115,6 +121,8 @@ impl<'a> Reader<'a> {
             entries: Entries::new(),
             complaints: BTreeMap::new(),
             targets: BTreeMap::new(),
+            overdue: Vec::new(),
+            listened_ms: 0,
             failed_starts: BTreeMap::new(),
         }
     }
@@ -124,7 +132,12 @@ impl<'a> Reader<'a> {
         let is_recent = heartbeat.last_ms + RECENT_MS > self.input.now.mesh_time_ms;
         let is_present = peer.health == Health::Alive || (peer.health == Health::Suspect && is_recent);
         let heard_ms = self.input.wall_ms_of(heartbeat.last_ms);
-        self.read_late_suspicion(peer, heard_ms);
+        if heartbeat.steady >= STEADY_MIN {
+            self.listened_ms = self.listened_ms.max(heartbeat.last_ms);
+        }
+        if peer.health == Health::Alive && self.is_overdue(heartbeat.last_ms, self.input.now.mesh_time_ms) {
+            self.overdue.push((&peer.id, heartbeat.last_ms));
+        }
         if !is_present || self.resumption.is_outdated(Some(heartbeat)) || is_planted("ignored-obstacles") {
             return;
         }
@@ -180,22 +193,20 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// A leader that stalls or is strained suspects a peer later than its record implies.
-    fn read_late_suspicion(&mut self, peer: &Peer, heard_ms: u64) {
-        let mesh = self.input.mesh;
-        let is_newly_suspect =
-            peer.health == Health::Suspect && peer.health_since_ms + RECENT_MS > self.input.now.mesh_time_ms;
-        let implied_ms = peer
-            .meta
-            .changed_wall_ms
-            .saturating_sub(mesh.settings().presence_suspect_after_ms);
-        if is_newly_suspect && heard_ms + LATE_SUSPICION_MS <= implied_ms {
-            let doubt = Observation {
-                until_ms: Some(peer.meta.changed_wall_ms),
-                is_certain: false,
-                ..Observation::new(Cause::OwnerSilent, heard_ms)
-            };
-            self.add_to_owned(&peer.id, &doubt, |_| true);
+    fn is_overdue(&self, heard_ms: u64, at_ms: u64) -> bool {
+        at_ms >= heard_ms + self.input.mesh.settings().presence_suspect_after_ms + LATE_SUSPICION_MS
+    }
+
+    /// A leader that stalls or is strained postpones its suspicions, but still knows whom it has not heard.
+    fn doubt_overdue(&mut self) {
+        for (peer, heard_ms) in std::mem::take(&mut self.overdue) {
+            if self.is_overdue(heard_ms, self.listened_ms) {
+                let doubt = Observation {
+                    is_certain: false,
+                    ..Observation::new(Cause::OwnerSilent, self.input.wall_ms_of(heard_ms))
+                };
+                self.add_to_owned(peer, &doubt, |_| true);
+            }
         }
     }
 
@@ -293,27 +304,46 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn add(&mut self, namespace: &Namespace, obstacle: &Obstacle, mut entry: Observation) {
+    fn add(&mut self, namespace: &Namespace, obstacle: &Obstacle, entry: Observation) {
         let mesh = self.input.mesh;
         if obstacle.kind == ObstacleKind::NoLease && namespace.ownership == Ownership::Affinity {
             return self.add_unstarted(namespace, entry);
         }
-        let is_concerned = |shard: &&Shard| {
+        let mut parts = BTreeMap::from_iter(obstacle.shards.is_empty().then(|| (entry.since_ms, Vec::new())));
+        for shard in obstacle
+            .shards
+            .iter()
+            .filter_map(|index| mesh.numbered(&namespace.id, *index))
+        {
+            // A split or a merge may have given the number to other keys since.
+            let is_younger = shard.meta.created_wall_ms > entry.since_ms + TOLERANCE_MS;
+            let since_ms = if is_younger {
+                shard.meta.created_wall_ms
+            } else {
+                entry.since_ms
+            };
+            let needs_move = entry.cause == Cause::Draining || (is_younger && entry.cause == Cause::Moving);
             let is_stopping = shard
                 .moving
                 .as_ref()
                 .is_some_and(|moving| moving.step == MoveStep::Stopping);
-            (entry.until_ms.is_some() || shard.owner == entry.owner) && (is_stopping || entry.cause != Cause::Draining)
-        };
-        let shards = obstacle
-            .shards
-            .iter()
-            .filter_map(|index| mesh.numbered(&namespace.id, *index));
-        let ranges = shards.filter(is_concerned).filter_map(|shard| mesh.range_of(shard));
-        entry.keys = ranges.map(|range| (range.first, range.last)).collect();
-        join_ranges(&mut entry.keys);
-        if entry.keys.is_empty() == obstacle.shards.is_empty() {
-            self.entries.entry(namespace.id.clone()).or_default().push(entry);
+            if entry
+                .until_ms
+                .map_or(shard.owner == entry.owner, |until_ms| until_ms > since_ms)
+                && (is_stopping || !needs_move)
+                && let Some(range) = mesh.range_of(shard)
+            {
+                parts.entry(since_ms).or_default().push((range.first, range.last));
+            }
+        }
+        for (since_ms, mut keys) in parts {
+            join_ranges(&mut keys);
+            let part = Observation {
+                since_ms,
+                keys,
+                ..entry.clone()
+            };
+            self.entries.entry(namespace.id.clone()).or_default().push(part);
         }
     }
 
@@ -386,6 +416,7 @@ impl<'a> Reader<'a> {
     /// Returns all observations.
     pub fn finish(&mut self, meters: &Meters) -> Entries {
         let Input { mesh, reports, .. } = self.input;
+        self.doubt_overdue();
         for (target, complaints) in std::mem::take(&mut self.complaints) {
             let Some(entry) = self.weigh(target, complaints, meters) else {
                 continue;

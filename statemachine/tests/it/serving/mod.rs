@@ -95,7 +95,7 @@ impl Leader {
             for (peer, report) in &mut self.peers {
                 report.obstacles.iter_mut().for_each(|one| one.age_ms += PASS_MS);
                 let mut state = HeartbeatState::new(now.mesh_time_ms, report.clone());
-                state.steady += u32::from(!self.hears_retries);
+                state.steady += 2 * u32::from(!self.hears_retries);
                 self.heard.insert(peer_id(*peer), Arc::new(state));
             }
             self.live = self.observer.observe(&Input {
@@ -298,4 +298,31 @@ fn new_leader_doubts_the_shards_that_a_live_owner_has_not_seen() {
             .map(|(state, cause, _)| (state, cause))
     });
     assert_eq!(seen, [None, Some((State::Uncertain, Cause::Starting))]);
+}
+
+#[test]
+fn silence_is_doubted_without_a_suspicion_if_other_peers_are_heard() {
+    let mut leader = Leader::new(2, Ownership::Affinity);
+    let index = leader.shard_of(1);
+    leader.peers.clear();
+    leader.wait(8_000);
+    assert_eq!(leader.sees(index), None);
+    leader.report(0);
+    leader.wait(1_000);
+    assert_eq!(leader.sees(index), Some((State::Uncertain, Cause::OwnerSilent, 9)));
+}
+
+#[test]
+fn stop_of_an_earlier_shard_is_no_outage_of_the_one_that_has_its_number() {
+    for (age_ms, cause) in [(3_000, Some(Cause::Moving)), (900_000, None)] {
+        let mut leader = Leader::new(1, Ownership::Exclusive);
+        leader.report(0).obstacles = vec![Obstacle {
+            namespace: Some(orders()),
+            shards: vec![0],
+            age_ms,
+            ..obstacle(ObstacleKind::Holding)
+        }];
+        leader.wait(1_000);
+        assert_eq!(leader.sees(0).map(|(_, cause, _)| cause), cause);
+    }
 }
