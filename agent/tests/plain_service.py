@@ -84,6 +84,11 @@ class Handler(BaseHTTPRequestHandler):
         self.begin_chunks("text/plain")
         self.close_connection = True
 
+    def serve_stalled(self, _: str) -> None:
+        self.wfile.write(b"HTTP/1.1 200 OK\r\nContent-Length: 2\r\n\r\na")
+        self.wfile.flush()
+        wait_for_file("gate")
+
     def serve_hooks(self, name: str) -> None:
         body = json.loads(self.rfile.read(int(self.headers["Content-Length"])))
         note("hooks", json.dumps({"hook": name, **body}))

@@ -93,6 +93,18 @@ def test_errors_count_once_and_aborts_never(service: Service) -> None:
     assert other.metric('responses_total{source="peer",status="404"}') == 1
 
 
+def test_client_that_leaves_a_stalled_response_has_timed_out(service: Service) -> None:
+    owner, other = service.pair()
+    with socket.create_connection((HOST, other.port), PATIENCE) as client, client.makefile("rb") as response:
+        client.sendall(b"GET /stalled/k HTTP/1.1\r\nHost: a\r\n\r\n")
+        assert b" 200 " in response.readline()
+        client.settimeout(2)
+        with pytest.raises(TimeoutError):
+            response.read()
+    wait_for_line(owner, "request failed", "the response stalled")
+    assert (count_failures(owner), count_failures(other)) == ({"timeout": 1}, {})
+
+
 @needs("typescript")
 def test_grpc_status_is_logged(service: Service) -> None:
     service.create(1)

@@ -8,9 +8,13 @@ use std::{
 
 use bytes::Bytes;
 use http_body::{Body, SizeHint};
+use tokio::time::Instant;
 
 use super::{Cause, Fault, Record, Reporter};
-use crate::http::{BoxBody, BoxError, reply::Piece, root_cause};
+use crate::{
+    custody::SLOW,
+    http::{BoxBody, BoxError, reply::Piece, root_cause},
+};
 
 /// Adds a piece of a body to its record and to its length so far.
 pub(super) fn note_piece(record: &mut Record, bytes: &mut u64, piece: &Piece) {
@@ -26,6 +30,11 @@ pub(super) fn note_piece(record: &mut Record, bytes: &mut u64, piece: &Piece) {
     }
 }
 
+/// Returns true if a body of known length owes data for too long. A client that leaves it has timed out.
+pub(crate) fn is_stalled(body: &BoxBody, asked: Instant) -> bool {
+    body.size_hint().exact().is_some() && asked.elapsed() >= SLOW
+}
+
 /// The part of a body that had not arrived with its head.
 pub(super) struct RecordedBody {
     pub source: BoxBody,
@@ -33,6 +42,8 @@ pub(super) struct RecordedBody {
     pub record: Record,
     pub bytes: u64,
     pub is_ended: bool,
+    /// The time from which the client has waited for the next piece.
+    pub asked: Option<Instant>,
 }
 
 impl Body for RecordedBody {
@@ -41,7 +52,9 @@ impl Body for RecordedBody {
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Piece>> {
         let this = self.get_mut();
+        this.asked.get_or_insert_with(Instant::now);
         let piece = ready!(Pin::new(&mut this.source).poll_frame(cx));
+        this.asked = None;
         this.is_ended = !matches!(&piece, Some(Ok(frame)) if frame.is_data());
         if let Some(piece) = &piece {
             note_piece(&mut this.record, &mut this.bytes, piece);
@@ -61,9 +74,12 @@ impl Body for RecordedBody {
 impl Drop for RecordedBody {
     fn drop(&mut self) {
         if !self.is_ended && !self.is_end_stream() && self.size_hint().exact() != Some(0) {
-            self.record
-                .fault
-                .get_or_insert(Cause::Client.with("the client left during the response"));
+            self.record.fault.get_or_insert(match self.asked {
+                Some(asked) if is_stalled(&self.source, asked) => {
+                    Cause::Timeout.with("the response stalled, and its client left")
+                }
+                _ => Cause::Client.with("the client left during the response"),
+            });
         }
         self.reporter.finish(&self.record, self.bytes);
     }

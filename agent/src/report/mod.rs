@@ -23,13 +23,16 @@ use http::{Response, StatusCode, request::Parts};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-pub(crate) use self::record::{Cause, Disposition, Fault, Record, Source, Stage};
 use self::{
     access_log::AccessLog,
     body::RecordedBody,
     hot_keys::HotKeys,
     metrics::{Metrics, Readings},
     record::Texts,
+};
+pub(crate) use self::{
+    body::is_stalled,
+    record::{Cause, Disposition, Fault, Record, Source, Stage},
 };
 use crate::{
     custody::Custody,
@@ -280,6 +283,7 @@ impl OpenRecord<'_> {
             record: std::mem::replace(record, Record::new(record.began)),
             bytes,
             is_ended: false,
+            asked: None,
         }));
     }
 }

@@ -23,7 +23,7 @@ use crate::{
         reply::{self, Body, Piece},
         websocket,
     },
-    report::{Cause, Fault},
+    report::{Cause, Fault, is_stalled},
 };
 
 /// A request that the service works on.
@@ -238,15 +238,19 @@ impl Exchange {
 
     /// Passes a body on to its end. If the client leaves, the rest is discarded.
     async fn pump(mut self, mut source: BoxBody, mut client: Pipe) {
-        let (mut left, count) = (None, self.load.message_counter());
+        let (mut left, count) = (None::<Instant>, self.load.message_counter());
         while !source.is_end_stream() {
-            let patience = self.shape.patience(self.running.kind);
+            let (patience, asked) = (self.shape.patience(self.running.kind), Instant::now());
             let frame = tokio::select! {
                 biased;
-                () = async {
-                    client.closed().await;
-                    sleep_until(*left.get_or_insert_with(Instant::now) + patience).await;
-                } => return,
+                () = client.closed(), if left.is_none() => {
+                    left = Some(Instant::now());
+                    if is_stalled(&source, asked) {
+                        self.note_outcome(true);
+                    }
+                    continue;
+                }
+                Some(()) = async { sleep_until(left? + patience).map(Some).await } => return,
                 frame = self.wait_for(source.frame()) => frame,
             };
             if let Ok(Some(piece)) = &frame {

@@ -99,19 +99,48 @@ async def test_failures_are_an_obstacle_of_the_shards_without_a_success(
 
 
 @virtual
+async def test_bad_key_is_an_obstacle_of_its_own_until_it_succeeds(wire: FakeWire) -> None:
+    wire.put(owned(0), owned(1))
+    async with await join() as member:
+        await sleep(0.5)
+        for _ in range(8):
+            bad, *good = begin(member, 0, 3)
+            answer(good, False)
+            answer([bad], True)
+            await sleep(1)
+        assert reported(wire) == "KEY_FAILING [0] for 7"
+        answer(begin(member, 0, 1), False)
+        await sleep(1)
+        assert reported(wire) == "KEY_FAILING [0] lasted 8"
+
+
+@virtual
+async def test_service_that_hangs_under_patient_clients_has_stalled(wire: FakeWire) -> None:
+    wire.put(owned(0), owned(1))
+    async with await join() as member:
+        await sleep(0.5)
+        answer(begin(member, 0, 1), False)
+        requests = begin(member, 0, 3)
+        await sleep(8)
+        assert reported(wire) == "STALLED [] for 7"
+        answer(requests, False)
+        await sleep(2)
+        assert reported(wire) == "STALLED [] lasted 8"
+
+
+@virtual
 async def test_only_clients_that_give_up_later_than_a_success_takes_are_an_obstacle(wire: FakeWire) -> None:
     wire.put(owned(0), owned(1))
     async with await join() as member:
         polls = begin(member, 1, 20)
         for _ in range(8):
-            answer(begin(member, 0, 1), True)
             for stream in (streams := begin(member, 0, 5)):
                 stream.becomes_stream()
             await sleep(1)
             for stream in streams:
                 stream.end()
         answer(polls, False)
-        for patience, expected in [(5, ("", 8)), (9, ("FAILING [] for 18", 12))]:
+        for patience, expected in [(5, ("", 0)), (9, ("FAILING [] for 18", 4))]:
             for shard in (0, 1):
                 requests = begin(member, shard, 2)
                 await sleep(patience)

@@ -96,6 +96,8 @@ pub enum ObstacleKind {
     Holding,
     /// Its process or its service answers nothing, but may only be busy.
     Stalled,
+    /// All requests for some key of each shard fail.
+    KeyFailing,
 }
 
 /// Something that keeps clients from keys or delays a move, and that only a peer can see.

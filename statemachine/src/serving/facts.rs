@@ -94,8 +94,9 @@ impl<'a> Facts<'a> {
     fn of_owned(&self, owner: &Peer, at_ms: u64) -> Option<Outage> {
         let recorded = self.of_owner(owner, at_ms).or_else(|| self.of_move(at_ms));
         let observed = self.running(at_ms).filter_map(|entry| self.of_entry(entry, owner));
-        // A doubt about an owner's silence explains less than any other cause.
-        let (doubts, observed): (Vec<_>, Vec<_>) = observed.partition(|one| one.cause == Cause::OwnerSilent);
+        // A doubt about an owner's silence or about single keys explains less than any other cause.
+        let (doubts, observed): (Vec<_>, Vec<_>) =
+            observed.partition(|one| one.cause == Cause::OwnerSilent || one.is_of_single_keys());
         let known = recorded.into_iter().chain(observed).reduce(|one, other| {
             let (first, second) = if one.cause < other.cause {
                 (one, other)

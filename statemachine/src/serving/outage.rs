@@ -50,6 +50,11 @@ pub fn grace_ms(settings: &Settings) -> u64 {
 }
 
 impl Outage {
+    /// Returns true if the shard's other keys may be served. Its time then does not count for a later outage of them all.
+    pub(super) fn is_of_single_keys(&self) -> bool {
+        (self.state, self.cause) == (State::Uncertain, Cause::RequestsFail)
+    }
+
     /// Returns true if it deserves at least a warning.
     #[must_use]
     pub fn is_notable(&self, settings: &Settings, now_ms: u64) -> bool {

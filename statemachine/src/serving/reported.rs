@@ -167,7 +167,7 @@ impl<'a> Reader<'a> {
                 until_ms: obstacle
                     .lasted_ms
                     .map(|lasted_ms| since_ms.saturating_add(lasted_ms).min(heard_ms)),
-                is_certain: obstacle.kind != ObstacleKind::Stalled,
+                is_certain: !matches!(obstacle.kind, ObstacleKind::Stalled | ObstacleKind::KeyFailing),
                 note: obstacle.detail.clone(),
                 ..Observation::new(self.cause_of(&peer.id, &obstacle.kind, since_ms), since_ms)
             };
@@ -296,7 +296,7 @@ impl<'a> Reader<'a> {
             ObstacleKind::NoLease if since_ms < *until_ms && !silent.contains(peer) => Cause::ControlPlaneDown,
             ObstacleKind::NoLease => Cause::LeaseExpired,
             ObstacleKind::Starting => Cause::Starting,
-            ObstacleKind::Failing => Cause::RequestsFail,
+            ObstacleKind::Failing | ObstacleKind::KeyFailing => Cause::RequestsFail,
             ObstacleKind::Unreachable(_) => Cause::OwnerUnreachable,
             ObstacleKind::Draining => Cause::Draining,
             ObstacleKind::Holding => Cause::Moving,

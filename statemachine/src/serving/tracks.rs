@@ -232,7 +232,7 @@ impl Tracks {
             return Vec::new();
         }
         let before = std::mem::take(self);
-        for sighting in sightings {
+        for sighting in sightings.into_iter().filter(|one| !one.outage.is_of_single_keys()) {
             let HashRange { first, last } = sighting.range;
             let track = before.overlapping((first, last));
             // An ordinary move does not begin a probation anew.

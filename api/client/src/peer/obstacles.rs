@@ -28,6 +28,9 @@ const FAILING_SPAN_MIN: Duration = Duration::from_secs(2);
 const FAILING_KEYS_MIN: usize = 3;
 /// One shard of many, or two keys, have a shorter streak by chance.
 const LONG_STREAK: u64 = 10;
+/// One key's failures, or waits without any failure, are an obstacle only after this time.
+const DOUBT_AFTER: Duration = Duration::from_secs(5);
+const KEY_STREAK: u64 = 3;
 
 /// The thing that an obstacle affects.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -39,7 +42,11 @@ pub(super) enum Subject {
     Service(Kind),
     /// The requests for all shards.
     Requests,
+    /// The requests that still wait.
+    Backlog,
     Shard(Kind, ShardKey),
+    /// The requests for the key with this hash.
+    Key(u64, ShardKey),
     /// An owned shard whose start has not begun.
     Waiting(ShardKey),
     Peer(String),
@@ -50,17 +57,23 @@ impl Subject {
     fn heading(&self) -> (Kind, &str, &str) {
         match self {
             Self::Lease => (Kind::NoLease, "", ""),
-            Self::Process => (Kind::Stalled, "", ""),
+            Self::Process | Self::Backlog => (Kind::Stalled, "", ""),
             Self::Service(kind) => (*kind, "", ""),
             Self::Requests => (Kind::Failing, "", ""),
             Self::Shard(kind, shard) => (*kind, &shard.namespace, ""),
+            Self::Key(_, shard) => (Kind::KeyFailing, &shard.namespace, ""),
             Self::Waiting(shard) => (Kind::Starting, &shard.namespace, ""),
             Self::Peer(peer) => (Kind::Unreachable, "", peer),
         }
     }
 
-    fn is_partial(&self) -> bool {
-        matches!(self, Self::Shard(..) | Self::Waiting(_) | Self::Peer(_))
+    /// Returns 0 if it affects all shards, and 2 for one key. At a limit, the highest rank gives way first.
+    fn rank(&self) -> usize {
+        match self {
+            Self::Key(..) => 2,
+            Self::Shard(..) | Self::Waiting(_) | Self::Peer(_) => 1,
+            Self::Lease | Self::Process | Self::Service(_) | Self::Requests | Self::Backlog => 0,
+        }
     }
 }
 
@@ -124,7 +137,7 @@ impl Obstacles {
         let open = self.open.remove_entry(subject);
         if let Some((subject, mut episode)) = open.filter(|(_, episode)| at >= episode.since + RESOLUTION) {
             if self.ended.len() == KEPT_MAX {
-                let oldest = self.ended.iter().position(|(subject, _)| subject.is_partial());
+                let oldest = self.ended.iter().position(|(subject, _)| subject.rank() > 0);
                 self.ended.remove(oldest.unwrap_or(0));
             }
             episode.until = Some(at);
@@ -162,18 +175,48 @@ impl Obstacles {
         self.end(&Subject::Process, Instant::now());
     }
 
-    pub(super) fn on_request_served(&mut self, shard: &ShardKey, now: Instant) {
+    pub(super) fn on_request_served(&mut self, shard: &ShardKey, key: u64, now: Instant) {
         self.last_success = Some(now);
         if !self.streaks.is_empty() {
             self.end(&Subject::Requests, now);
             self.end(&Subject::Shard(Kind::Failing, shard.clone()), now);
+            self.end(&Subject::Key(key, shard.clone()), now);
+        }
+    }
+
+    /// Notices a service that answers nothing, although its clients do not give up.
+    ///
+    /// `waiting` has the key and the start of each request, oldest first. Successes have lately taken up to `slowest`.
+    pub(super) fn review_backlog(
+        &mut self,
+        waiting: impl Iterator<Item = (u64, Instant)>,
+        slowest: Duration,
+        now: Instant,
+    ) {
+        let success = self.last_success;
+        // A request that has outlasted a success is a long poll.
+        let overdue = waiting
+            .filter(|(_, began)| Some(*began + RESOLUTION) >= success)
+            .map(|(key, began)| (key, began.max(success.unwrap_or(began))))
+            .take_while(|(_, began)| now >= *began + DOUBT_AFTER + slowest);
+        let (keys, starts): (BTreeSet<_>, Vec<_>) = overdue.unzip();
+        match starts[..] {
+            // The first requests of a process may be long polls too, but those reconnect all at once.
+            [first, .., last]
+                if keys.len() >= FAILING_KEYS_MIN
+                    && (success.is_some() || last >= first + FAILING_SPAN_MIN)
+                    && !self.open.contains_key(&Subject::Requests) =>
+            {
+                self.begin(Subject::Backlog, first, "requests wait, and none succeeds");
+            }
+            _ => self.end(&Subject::Backlog, now),
         }
     }
 
     pub(super) fn on_request_failed(&mut self, shard: &ShardKey, key: u64, began: Instant, now: Instant, detail: &str) {
-        let began = began.max(self.last_success.unwrap_or(began));
+        let unserved = began.max(self.last_success.unwrap_or(began));
         for subject in [Subject::Requests, Subject::Shard(Kind::Failing, shard.clone())] {
-            let Some(streak) = self.extend_streak(&subject, began, now) else {
+            let Some(streak) = self.extend_streak(&subject, unserved, now) else {
                 continue;
             };
             streak
@@ -181,13 +224,26 @@ impl Obstacles {
                 .extend((streak.keys.len() < FAILING_KEYS_MIN).then_some(key));
             streak.shards.extend((streak.shards.len() < 2).then(|| shard.clone()));
             let is_long = streak.failures >= LONG_STREAK;
-            let is_broad = streak.shards.len() > 1 || (subject.is_partial() && is_long);
+            let is_broad = streak.shards.len() > 1 || (subject.rank() > 0 && is_long);
             let keys_min = FAILING_KEYS_MIN - usize::from(is_long);
             if is_broad && streak.keys.len() >= keys_min && now >= streak.first + FAILING_SPAN_MIN {
                 let since = streak.since;
                 // An obstacle of all shards needs none for each.
                 return self.begin(subject, since, detail);
             }
+        }
+        let subject = Subject::Key(key, shard.clone());
+        if let Some(&mut Streak {
+            since, first, failures, ..
+        }) = self.extend_streak(&subject, began, now)
+            && failures >= KEY_STREAK
+            && now >= (since + DOUBT_AFTER).max(first + FAILING_SPAN_MIN)
+        {
+            self.begin(
+                subject,
+                since,
+                &format!("no request succeeds for the key with the hash {key:016x}"),
+            );
         }
     }
 
@@ -206,7 +262,7 @@ impl Obstacles {
     }
 
     fn extend_streak(&mut self, subject: &Subject, since: Instant, now: Instant) -> Option<&mut Streak> {
-        if self.streaks.len() >= KEPT_MAX && subject.is_partial() && !self.streaks.contains_key(subject) {
+        if self.streaks.len() * subject.rank() >= KEPT_MAX && !self.streaks.contains_key(subject) {
             return None;
         }
         let streak = self.streaks.entry(subject.clone()).or_insert(Streak {
@@ -244,12 +300,12 @@ impl Obstacles {
             now >= one.since + RESOLUTION || (subject.heading().0 == Kind::Starting && follows(one))
         });
         let mut all = Vec::from_iter(open.chain(self.ended.iter().map(|(subject, one)| (subject, one))));
-        all.sort_by_key(|(subject, one)| (subject.is_partial(), one.until.is_some(), one.since));
+        all.sort_by_key(|(subject, one)| (subject.rank(), one.until.is_some(), one.since));
         let mut entries: Vec<(&Episode, Obstacle)> = Vec::new();
         for (subject, episode) in all {
             let (kind, namespace, peer) = subject.heading();
             let number = match subject {
-                Subject::Shard(_, shard) | Subject::Waiting(shard) => Some(shard.shard),
+                Subject::Shard(_, shard) | Subject::Key(_, shard) | Subject::Waiting(shard) => Some(shard.shard),
                 _ => None,
             };
             let shared = entries.iter_mut().find(|(first, entry)| {

@@ -54,6 +54,18 @@ fn crash_shows_at_once_and_a_quick_restart_writes_nothing() {
 }
 
 #[test]
+fn failing_key_is_a_doubt_that_does_not_age_a_later_crash() {
+    let mut leader = service(2);
+    let index = leader.shard_of(0);
+    leader.report(0).obstacles = vec![of_shard(ObstacleKind::KeyFailing, index)];
+    leader.wait(60_000);
+    assert_eq!(leader.sees(index), Some((Uncertain, Cause::RequestsFail, 60)));
+    assert_eq!(leader.overdue(), 0);
+    leader.crash(0);
+    assert_eq!(leader.sees(index), Some((Unserved, Cause::OwnerCrashed, 0)));
+}
+
+#[test]
 fn crash_loop_keeps_its_clock_through_restarts_and_elections() {
     let mut leader = service(1);
     for round in 0..10 {

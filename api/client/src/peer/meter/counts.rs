@@ -53,13 +53,16 @@ impl Counts {
         }
     }
 
+    pub fn slowest_success(&self) -> Duration {
+        self.slowest_success.previous.max(self.slowest_success.current)
+    }
+
     /// Returns true if a client that left after this wait has timed out. If successes take as long, it has left a long poll.
     pub fn is_timeout(&mut self, waited: Duration) -> bool {
         if waited <= TIMEOUT_MIN {
             return false;
         }
-        let slowest = &self.slowest_success;
-        let is_excused = self.excuses > 0 && waited <= slowest.previous.max(slowest.current);
+        let is_excused = self.excuses > 0 && waited <= self.slowest_success();
         self.excuses -= u64::from(is_excused);
         !is_excused
     }

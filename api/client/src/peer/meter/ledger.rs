@@ -87,8 +87,12 @@ impl Ledger {
             };
             obstacles.on_request_failed(&account.shard, key, began.unwrap_or(now), now, detail);
         } else {
-            obstacles.on_request_served(&account.shard, now);
+            obstacles.on_request_served(&account.shard, key, now);
         }
+    }
+
+    pub fn review_backlog(&self, obstacles: &mut Obstacles, now: Instant) {
+        obstacles.review_backlog(self.waiting.values().copied(), self.counts.slowest_success(), now);
     }
 
     pub fn open_stream(&mut self, serial: u64, account: Account) {

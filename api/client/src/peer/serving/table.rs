@@ -151,7 +151,9 @@ impl Table {
             }
         }
         self.meters.fill(request, now, |shard| core.shard_epoch(shard));
-        self.ledger.lock().fill(request, now);
+        let mut ledger = self.ledger.lock();
+        ledger.fill(request, now);
+        ledger.review_backlog(&mut self.obstacles.lock(), now);
     }
 
     /// Reports an owned shard as starting until it is ready.

@@ -146,11 +146,37 @@ async fn requests_whose_clients_give_up_have_failed() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn bad_key_long_polls_quiet_streams_and_broken_uploads_are_no_obstacle() {
+async fn bad_key_is_an_obstacle_of_its_own_until_it_succeeds() {
+    let (mesh, member) = owner().await;
+    for _ in 0..8 {
+        let mut requests = begin(&member, 0, 3);
+        answer(requests.split_off(1), false);
+        answer(requests, true);
+        sleep(s(1)).await;
+    }
+    assert_eq!(reported(&mesh), "KeyFailing [0] for 7");
+    answer(begin(&member, 0, 1), false);
+    sleep(s(1)).await;
+    assert_eq!(reported(&mesh), "KeyFailing [0] lasted 8");
+}
+
+#[tokio::test(start_paused = true)]
+async fn service_that_hangs_under_patient_clients_has_stalled() {
+    let (mesh, member) = owner().await;
+    answer(begin(&member, 0, 1), false);
+    let requests = begin(&member, 0, 3);
+    sleep(s(8)).await;
+    assert_eq!(reported(&mesh), "Stalled [] for 7");
+    answer(requests, false);
+    sleep(s(2)).await;
+    assert_eq!(reported(&mesh), "Stalled [] lasted 8");
+}
+
+#[tokio::test(start_paused = true)]
+async fn long_polls_quiet_streams_and_broken_uploads_are_no_obstacle() {
     let (mesh, member) = owner().await;
     let polls = begin(&member, 1, 20);
     for _ in 0..30 {
-        answer(begin(&member, 0, 1), true);
         let (mut streams, mut uploads) = (begin(&member, 0, 5), begin(&member, 1, 5));
         streams.iter_mut().for_each(Work::becomes_stream);
         sleep(s(1)).await;
@@ -162,7 +188,7 @@ async fn bad_key_long_polls_quiet_streams_and_broken_uploads_are_no_obstacle() {
         let _cancelled_polls = begin(&member, 1, 20);
         sleep(s(5)).await;
     }
-    assert_eq!((reported(&mesh), counts(&mesh).failed), (String::new(), 30));
+    assert_eq!((reported(&mesh), counts(&mesh).failed), (String::new(), 0));
 }
 
 #[tokio::test(start_paused = true)]

@@ -36,9 +36,13 @@ class Counts:
                 self._slowest = max(self._slowest, latency)
                 self._excuses = min(self._excuses + _EXCUSES_PER_SUCCESS, _EXCUSES_MAX)
 
+    @property
+    def slowest_success(self) -> float:
+        return max(self._slowest, self._earlier_slowest)
+
     def is_timeout(self, waited: float) -> bool:
         """Returns true if a client that left after this wait has timed out. If successes take as long, it has left a long poll."""
-        if self._excuses and TIMEOUT_MIN_S < waited <= max(self._slowest, self._earlier_slowest):
+        if self._excuses and TIMEOUT_MIN_S < waited <= self.slowest_success:
             self._excuses -= 1
             return False
         return waited > TIMEOUT_MIN_S

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Iterable
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -28,23 +29,29 @@ _FAILING_SPAN_MIN_S = 2
 _FAILING_KEYS_MIN = 3
 # One shard of many, or two keys, have a shorter streak by chance.
 _LONG_STREAK = 10
+# One key's failures, or waits without any failure, are an obstacle only after this time.
+_DOUBT_AFTER_S = 5
+_KEY_STREAK = 3
 
 
 class Subject(NamedTuple):
-    """The thing that an obstacle affects: one shard, another peer, or all shards."""
+    """The thing that an obstacle affects: one key, one shard, another peer, or all shards."""
 
     kind: v1.Obstacle.Kind
     shard: ShardKey | None = None
     peer: str = ""
+    hash: int | None = None
 
     @property
-    def is_partial(self) -> bool:
-        return bool(self.shard or self.peer)
+    def rank(self) -> int:
+        """Is 0 if it affects all shards, and 2 for one key. At a limit, the highest rank gives way first."""
+        return bool(self.shard or self.peer) + (self.hash is not None)
 
 
 LEASE = Subject(v1.Obstacle.NO_LEASE)
 FIRST_START = Subject(v1.Obstacle.STARTING)
 _REQUESTS = Subject(v1.Obstacle.FAILING)
+_STALL = Subject(v1.Obstacle.STALLED)
 
 
 @dataclass
@@ -96,7 +103,7 @@ class Obstacles:
             episode.until = min(at, self._clock())
             if episode.until >= episode.since + _RESOLUTION_S:
                 if len(self._ended) == _KEPT_MAX:
-                    del self._ended[next((i for i, one in enumerate(self._ended) if one.subject.is_partial), 0)]
+                    del self._ended[next((i for i, one in enumerate(self._ended) if one.subject.rank), 0)]
                 self._ended.append(episode)
 
     def since(self, subject: Subject) -> float | None:
@@ -116,14 +123,33 @@ class Obstacles:
 
     def on_pause(self, since: float) -> None:
         """Records that the event loop has not run until now. A leader notices that only if there was one."""
-        self.begin(Subject(v1.Obstacle.STALLED), "its process was paused, or its event loop was blocked", since)
-        self.end(Subject(v1.Obstacle.STALLED))
+        self.begin(_STALL, "its process was paused, or its event loop was blocked", since)
+        self.end(_STALL)
 
-    def on_request_served(self, shard: ShardKey, now: float) -> None:
+    def on_request_served(self, shard: ShardKey, key: int, now: float) -> None:
         self._last_success = now
         if self._streaks:
             self.end(_REQUESTS)
             self.end(Subject(v1.Obstacle.FAILING, shard))
+            self.end(Subject(v1.Obstacle.KEY_FAILING, shard, hash=key))
+
+    def review_backlog(self, waiting: Iterable[tuple[int, float]], slowest: float) -> None:
+        """Notices a service that answers nothing, although its clients do not give up.
+
+        `waiting` has the key and the start of each request, oldest first. Successes have lately taken up to `slowest`.
+        """
+        success, limit = self._last_success, self._clock() - _DOUBT_AFTER_S - slowest
+        # A request that has outlasted a success is a long poll.
+        overdue = [one for one in waiting if success - _RESOLUTION_S <= one[1] <= limit] if success <= limit else []
+        if (
+            len({key for key, _ in overdue}) >= _FAILING_KEYS_MIN
+            # The first requests of a process may be long polls too, but those reconnect all at once.
+            and (success > -math.inf or overdue[-1][1] >= overdue[0][1] + _FAILING_SPAN_MIN_S)
+            and _REQUESTS not in self._open
+        ):
+            self.begin(_STALL, "requests wait, and none succeeds", max(overdue[0][1], success))
+        else:
+            self.end(_STALL)
 
     def on_request_failed(self, shard: ShardKey, key: int, began: float, detail: str) -> None:
         for subject in (_REQUESTS, Subject(v1.Obstacle.FAILING, shard)):
@@ -133,13 +159,17 @@ class Obstacles:
             if len(streak.shards) < 2:
                 streak.shards.add(shard)
             is_long = streak.failures >= _LONG_STREAK
-            is_broad = len(streak.shards) > 1 or (subject.is_partial and is_long)
+            is_broad = len(streak.shards) > 1 or (subject.rank and is_long)
             keys_min = _FAILING_KEYS_MIN - is_long
             if is_broad and len(streak.keys) >= keys_min and streak.last >= streak.first + _FAILING_SPAN_MIN_S:
                 if subject not in self._open:
                     self.begin(subject, detail, streak.since)
                 # An obstacle of all shards needs none for each.
                 return
+        streak = self._extend_streak(subject := Subject(v1.Obstacle.KEY_FAILING, shard, hash=key), began)
+        due = max(streak.since + _DOUBT_AFTER_S, streak.first + _FAILING_SPAN_MIN_S)
+        if streak.failures >= _KEY_STREAK and streak.last >= due:
+            self.begin(subject, f"no request succeeds for the key with the hash {key:016x}", streak.since)
 
     def on_peer_reached(self, peer: str) -> None:
         if self._streaks:
@@ -166,8 +196,8 @@ class Obstacles:
                 self.end(subject, streak.last)
         episodes = [one for one in self._open.values() if self._is_due(one, now)] + self._ended
         entries: list[tuple[_Episode, v1.Obstacle]] = []
-        for episode in sorted(episodes, key=lambda one: (one.subject.is_partial, one.until <= now, one.since)):
-            kind, shard, peer = episode.subject
+        for episode in sorted(episodes, key=lambda one: (one.subject.rank, one.until <= now, one.since)):
+            kind, shard, peer, _ = episode.subject
             namespace, numbers = (shard[0], [shard[1]]) if shard else ("", [])
             for first, entry in entries:
                 is_alike = (entry.kind, entry.namespace, entry.peer) == (kind, namespace, peer)
@@ -198,6 +228,6 @@ class Obstacles:
         streak = self._streaks.get(subject) or _Streak(since, now)
         streak.last = now
         streak.failures += 1
-        if len(self._streaks) < _KEPT_MAX or not subject.is_partial:
+        if len(self._streaks) * subject.rank < _KEPT_MAX:
             self._streaks[subject] = streak
         return streak

@@ -46,6 +46,7 @@ class Ledger:
         if counts := self.counts.report(self.clock()):
             request.requests.CopyFrom(counts)
         if self.is_used:
+            self.obstacles.review_backlog(self.waiting.values(), self.counts.slowest_success)
             figures = {**self.outcomes.sample(self.clock(), self.waiting.values()), "backlog": len(self.waiting)}
             for name, value in figures.items():
                 if name not in request.telemetry and len(request.telemetry) < TELEMETRY_MAX:
@@ -118,4 +119,4 @@ class Work:
             )
             ledger.obstacles.on_request_failed(self._account.shard, self._hash, now - waited, detail)
         elif failed is not None:
-            ledger.obstacles.on_request_served(self._account.shard, now)
+            ledger.obstacles.on_request_served(self._account.shard, self._hash, now)

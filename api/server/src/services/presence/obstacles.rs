@@ -26,6 +26,7 @@ fn parse_one(obstacle: &v1::Obstacle) -> Option<Obstacle> {
             Kind::Draining => ObstacleKind::Draining,
             Kind::Holding => ObstacleKind::Holding,
             Kind::Stalled => ObstacleKind::Stalled,
+            Kind::KeyFailing => ObstacleKind::KeyFailing,
         },
         namespace: match obstacle.namespace.as_str() {
             "" if obstacle.shards.is_empty() => None,
