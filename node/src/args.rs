@@ -41,8 +41,8 @@ pub struct Args {
 /// The subcommands of `meshkit-node`.
 #[derive(Debug, Subcommand)]
 pub enum Command {
-    /// Write the configuration, certificates and systemd unit for each host of a new mesh, and the operator's
-    /// credentials. Works offline, and prints the remaining steps.
+    /// Write the configuration, certificates and systemd unit for each host of a new mesh or region, and the
+    /// operator's credentials. Works offline, and prints the remaining steps.
     Setup(setup::Options),
     /// Create the data directory of the first node of a new mesh or region. Run this on one node only. The other nodes
     /// start with empty directories, and the first node contacts them.

@@ -198,7 +198,7 @@ step_chart() {
     else
         skip "chart image" "$(why_missing buildah)"
     fi
-    for file in upgrades losses migration read_only platforms; do
+    for file in upgrades losses migration read_only regions platforms; do
         count_pytest tests/kubernetes/run.sh "tests/kubernetes/test_$file.py" || code=$?
     done
     return "$code"

@@ -27,7 +27,7 @@ VALUES = [
     [],
     EVERY_OPTION.split(),
     ["--set", "backup.enabled=false"],
-    *(["-f", str(EXAMPLES / f"{name}.yaml")] for name in ("services", "us-east", "eu-west")),
+    *(["-f", str(EXAMPLES / f"{name}.yaml")] for name in ("services", "us-east", "eu-west", "witness")),
 ]
 # Each wrong value, and a part of its refusal.
 REFUSALS = {
@@ -48,6 +48,9 @@ REFUSALS = {
     "services[0].namespaces[1].name=n": "the namespace n twice",
     "config.mesh.id=other": "the chart sets this key",
     "regions.apiHost=mesh.example.com": "each node needs its own name",
+    "regions.passives={eu-west}": "Set `regions.witness`",
+    "regions.witnessOnly=true,regions.witness=w.example.com": "Write HOST:PORT",
+    "regions.witnessOnly=true,regions.witness=w.example.com:7400": "all regions need the same one",
     "certificates.issuerRef.name=my-ca,certificates.authority.secret=ca": "one CA signs",
 }
 

@@ -124,6 +124,12 @@ regions:
   serviceAnnotations: {}
   # API addresses of another region. If set, this cluster is seeded from there.
   follow: []
+  # In the founding region: the ids of the other clusters, in the order in which they take over.
+  passives: []
+  # The witness, as HOST:PORT. The controller enrols it together with `passives`, under lease fencing.
+  witness: ""
+  # true: this release runs only that witness, and no nodes (fixed).
+  witnessOnly: false
 
 # Further keys of node.toml, by section: {log: {level: debug}}.
 config: {}

@@ -13,6 +13,7 @@ pub(crate) mod paths;
 pub(crate) mod printing;
 pub(crate) mod production;
 pub mod recover;
+mod regions_file;
 pub mod restore;
 pub mod setup;
 pub mod witness;

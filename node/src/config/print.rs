@@ -1,7 +1,11 @@
 //! Prints a configuration as TOML: all defaults with documentation, or only the values that differ from them.
 
+use std::path::Path;
+
 use super::Config;
+use super::sections::Tls;
 use super::settings::{Key, Section, Values};
+use super::value::quote;
 
 /// One section, ready to print.
 pub(super) struct SectionText {
@@ -103,6 +107,19 @@ fn write_documented_key(out: &mut String, prefix: &str, key: &Key) {
     } else {
         out.push_str(&format!("{prefix}{} = {}\n", key.name, key.default));
     }
+}
+
+/// Returns the file of a witness.
+pub fn witness(mesh: &str, listen: &str, data_dir: &Path, tls: &Tls) -> String {
+    let paths: [&Path; 4] = [data_dir, &tls.ca_file, &tls.cert_file, &tls.key_file];
+    let [data, ca, cert, key] = paths.map(|path| quote(&path.to_string_lossy()));
+    format!(
+        "# `meshkit-node witness --config` with this file starts the witness by hand.\n\n\
+         [witness]\nmesh = {}\nlisten = {}\ndata_dir = {data}\n\n\
+         [tls]\nca_file = {ca}\ncert_file = {cert}\nkey_file = {key}\n",
+        quote(mesh),
+        quote(listen),
+    )
 }
 
 /// Returns a minimal file: the required keys, and those that differ from their defaults.

@@ -70,8 +70,13 @@ impl Site {
 
     /// Types the steps that `setup` printed. Returns the nodes, once `mesh status` shows all as voters.
     fn follow(&self, printed: &str) -> Vec<Running> {
+        self.follow_on(&HOSTS, printed, "3 of 3")
+    }
+
+    /// Returns the hosts' processes, once the last steps print `expected`.
+    fn follow_on(&self, hosts: &[&str], printed: &str, expected: &str) -> Vec<Running> {
         let steps: Vec<_> = printed.lines().filter_map(|line| line.strip_prefix("     ")).collect();
-        let (install, check) = steps.split_at(1 + HOSTS.len());
+        let (install, check) = steps.split_at(1 + hosts.len());
         self.run(&install.join("\n"));
         let start = |host| {
             let machine = self.machines.path().join(host);
@@ -85,9 +90,9 @@ impl Site {
             command.stderr(fs::File::create(machine.join("log")).unwrap());
             Running::start(command).unwrap()
         };
-        let nodes = HOSTS.map(start).into();
+        let nodes = hosts.iter().map(start).collect();
         let status = || self.sh(&check.join("\n"));
-        wait_until(SOON, "three voters", || status().stdout.contains("3 of 3"))
+        wait_until(SOON, expected, || status().stdout.contains(expected))
             .unwrap_or_else(|error| panic!("{error}\n{:?}\n{}", status(), self.run("cat \"$MACHINES\"/*/log")));
         nodes
     }
@@ -141,6 +146,50 @@ fn printed_steps_start_three_nodes_that_the_context_can_use() {
     site.assert_refused(&install(HOSTS[1], HOSTS[0], ""), &["node.toml exists and differs"]);
     site.assert_refused(&install(HOSTS[2], HOSTS[2], "--init"), &["only node 1"]);
     site.sh(&install(HOSTS[0], HOSTS[0], "--init")).expect_code(3).unwrap();
+}
+
+#[test]
+fn second_region_of_a_new_or_a_running_mesh_takes_over_by_itself() {
+    let more = ["127.0.0.21", "127.0.0.22", "127.0.0.23", "127.0.0.30"];
+    let regions = format!("--passive west={} --witness {}", more[..3].join(","), more[3]);
+    for is_running in [false, true] {
+        let (site, ports, hosts) = (Site::new(), free_ports(), HOSTS.join(" "));
+        let setup = |arguments: &str| site.run(&format!("meshkit-node setup {arguments} {ports}"));
+        let mesh = "HOME=$PWD MESH_CONTEXT=meshkit-setup/operator/context.toml mesh";
+        let mut processes = if is_running {
+            let mut processes = site.follow(&setup(&hosts));
+            let existing = format!(
+                "{regions} --out more --existing meshkit-setup/host-{}/node.toml",
+                HOSTS[1]
+            );
+            site.run("meshkit-node certs ca --mesh prod --out ca");
+            let wrong = format!("meshkit-node setup {existing} --ca ca.crt --ca-key ca.key");
+            site.assert_refused(&wrong, &["CA of the running mesh"]);
+            let ca = "meshkit-setup/operator/ca";
+            let printed = setup(&format!("{existing} --ca {ca}.crt --ca-key {ca}.key"));
+            processes.extend(site.follow_on(&more, &printed.replace("     mesh", &format!("     {mesh}")), "west"));
+            processes
+        } else {
+            site.follow_on(
+                &[&HOSTS[..], &more].concat(),
+                &setup(&format!("{hosts} {regions}")),
+                "west",
+            )
+        };
+        let wait_for = |command: &str, expected: &str| {
+            let output = || site.sh(&format!("{mesh} {command}"));
+            wait_until(2 * SOON, expected, || output().stdout.contains(expected))
+                .unwrap_or_else(|error| panic!("{error}\n{:?}", output()));
+        };
+        site.run(&format!(
+            "{mesh} config set replication.auto_failover=10s --reason test --yes"
+        ));
+        wait_for("replication status", "armed");
+        processes.drain(..HOSTS.len());
+        wait_for("status", "AUTO_FAILOVER_USED");
+        site.run(&format!("{mesh} namespaces create orders --shards 4"));
+        wait_for("audit list --actor system:auto-failover", "clusters.promote");
+    }
 }
 
 #[test]
@@ -220,6 +269,10 @@ fn bad_input_is_refused_with_cause_and_cure_and_leaves_nothing() {
         ("a b ../c", "neither", "hyphens"),
         ("a b ''", "neither", "hyphens"),
         ("a b c --mesh Prod", "not a valid mesh id", "a-z"),
+        ("a b c --passive w=d,e,f", "required", "--witness"),
+        ("a b c --passive d,e,f --witness g", "no cluster", "CLUSTER=HOST"),
+        ("a b c --passive main=d,e,f --witness g", "is taken", "its own"),
+        ("a b c --passive w=d,e,f --witness a", "twice", "its own host"),
         ("a b c --api-port 7501", "one port", "--raft-port"),
         ("a b c --out -", "standard output", "--out"),
         ("a b c --out ca.crt/", "it exists", "--out"),

@@ -9,3 +9,5 @@ regions:
   # Add your cloud's annotation for a private load balancer.
   serviceAnnotations:
     external-dns.alpha.kubernetes.io/hostname: node-{n}.us-east.example.com
+  passives: [eu-west]
+  witness: witness.example.com:7400

@@ -24,14 +24,32 @@
   {{- end }}
   {{- include "meshkit.checkHost" (list "regions.apiHost" (replace "{n}" "1" .)) }}
 {{- end }}
-{{- if and $v.regions.follow (not $v.regions.apiHost) }}
-  {{- fail "cannot follow another region: it could not reach these nodes after a failover. Set `regions.apiHost`" }}
-{{- end }}
+{{- if or $v.regions.follow $v.regions.passives $v.regions.witnessOnly }}{{ include "meshkit.checkRegions" $v }}{{ end }}
 {{- range $key := list "node.id" "node.data_dir" "node.read_only" "mesh.id" "mesh.cluster" "mesh.members" "api.listen" "raft.listen" "tls.ca_file" "tls.cert_file" "tls.key_file" "auth.provider" "replication.follow" }}
   {{- $path := splitList "." $key }}
   {{- if hasKey (get $v.config (first $path) | default dict) (last $path) }}
     {{- fail (printf "cannot use `config.%s`: the chart sets this key. Remove it, and use the chart's own values" $key) }}
   {{- end }}
+{{- end }}
+{{- end }}
+
+{{- define "meshkit.checkRegions" -}}
+{{- $r := .regions }}
+{{- range $r.passives }}{{ include "meshkit.checkId" (list "regions.passives" .) }}{{ end }}
+{{- if and (or $r.passives $r.witnessOnly) (not $r.witness) }}
+  {{- fail "cannot enrol regions without a witness. Set `regions.witness`" }}
+{{- end }}
+{{- if and $r.witness (not (regexMatch "^[a-z0-9.-]+:[0-9]{1,5}$" $r.witness)) }}
+  {{- fail (printf "cannot use %q in `regions.witness`. Write HOST:PORT, as in witness.example.com:7400" $r.witness) }}
+{{- end }}
+{{- if not (or $r.apiHost $r.witnessOnly) }}
+  {{- fail "cannot link to another region: it could not reach these nodes. Set `regions.apiHost`" }}
+{{- end }}
+{{- if not (or .certificates.issuerRef .certificates.authority.secret) }}
+  {{- fail "cannot link to another region with the chart's own CA: all regions need the same one. Set `certificates.authority.secret` or `certificates.issuerRef`" }}
+{{- end }}
+{{- if and $r.witnessOnly (or .readOnly.count .services .monitoring.serviceMonitor) }}
+  {{- fail "cannot use `readOnly`, `services` or `monitoring.serviceMonitor` with `regions.witnessOnly`: this release has no nodes. Remove them" }}
 {{- end }}
 {{- end }}
 
@@ -91,9 +109,6 @@
 {{- end }}
 {{- if and $c.issuerRef $c.authority.secret }}
   {{- fail "cannot use both `certificates.issuerRef` and `certificates.authority.secret`: one CA signs. Remove one of them" }}
-{{- end }}
-{{- if and .regions.follow (not $c.issuerRef) (not $c.authority.secret) }}
-  {{- fail "cannot follow another region with a new CA: all regions need the same one. Set `certificates.authority.secret` or `certificates.issuerRef`" }}
 {{- end }}
 {{- $overlapSeconds := 0 }}
 {{- range regexFindAll "[0-9]+[smhd]" $c.authority.overlap -1 }}

@@ -24,7 +24,19 @@
   {{- $binding := dict "spiffe" (include "meshkit.metricsIdentity" .) "scopes" (list "mesh.observe") }}
   {{- $_ := set $config.auth "binding" (append ($config.auth.binding | default list) $binding) }}
 {{- end }}
-{{- range $section, $keys := $config }}
+{{- include "meshkit.toml" $config }}
+{{- end }}
+
+{{- define "meshkit.witnessToml" -}}
+{{- $config := dict
+      "witness" (dict "mesh" .Values.mesh "listen" (print (include "meshkit.anyAddress" .) ":7400") "data_dir" "/var/lib/meshkit/data")
+      "tls" (dict "ca_file" "/run/meshkit/ca.crt" "cert_file" "/run/meshkit/witness.crt" "key_file" "/run/meshkit/witness.key")
+      "log" (dict "format" "json") }}
+{{- include "meshkit.toml" (mergeOverwrite $config (deepCopy .Values.config)) }}
+{{- end }}
+
+{{- define "meshkit.toml" -}}
+{{- range $section, $keys := . }}
 
 [{{ $section }}]
   {{- range $key, $value := $keys }}
@@ -38,7 +50,7 @@
 {{- $own := list "admin" }}
 {{- if .Values.backup.enabled }}{{ $own = append $own "backup" }}{{ end }}
 {{- $hasCount := not (kindIs "invalid" .Values.readOnly.count) }}
-{{- if or $hasCount (include "meshkit.namespaces" . | fromJson) }}{{ $own = append $own "controller" }}{{ end }}
+{{- if or $hasCount .Values.regions.passives (include "meshkit.namespaces" . | fromJson) }}{{ $own = append $own "controller" }}{{ end }}
 {{- $grants := list }}
 {{- range $own }}
   {{- $subject := printf "system:serviceaccount:%s:%s-%s" $.Release.Namespace (include "meshkit.name" $) . }}
@@ -114,6 +126,9 @@
   {{- end }}
   {{- $suffix := printf ".%s.%s.svc.%s:7501" (include "meshkit.readOnlyName" .) .Release.Namespace $v.domain }}
   {{- $_ := set $settings "readOnly" (dict "raftSuffix" $suffix "nodes" $nodes) }}
+{{- end }}
+{{- if and $v.regions.passives (not $v.regions.follow) }}
+  {{- $_ := set $settings "regions" (pick $v.regions "passives" "witness") }}
 {{- end }}
 {{- toPrettyJson $settings }}
 {{- end }}

@@ -26,6 +26,7 @@
   {{- range $key, $value := include "meshkit.fixedValues" $ | fromJson }}
     {{- $_ := set $pairs (replace "apiHost" "regions.apiHost" $key) (list (get $old $key) $value) }}
   {{- end }}
+  {{- $_ := set $pairs "regions.witnessOnly" (list false (not (empty $.Values.regions.witnessOnly))) }}
   {{- $sizes := list $claim.spec.resources.requests.storage $.Values.storage.size }}
   {{- if ne (include "meshkit.bytes" (first $sizes)) (include "meshkit.bytes" (last $sizes)) }}
     {{- $_ := set $pairs "storage.size" $sizes }}

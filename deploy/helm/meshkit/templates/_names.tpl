@@ -42,7 +42,7 @@
 
 {{/* The voters. */}}
 {{- define "meshkit.nodes" -}}
-{{ include "meshkit.nodesOf" (list . (include "meshkit.name" .) 1 .Values.size) }}
+{{ include "meshkit.nodesOf" (list . (include "meshkit.name" .) 1 (ternary .Values.size 0 (empty .Values.regions.witnessOnly))) }}
 {{- end }}
 
 {{- define "meshkit.readOnlyNodes" -}}
@@ -62,6 +62,11 @@
   {{- $identity := printf "spiffe://%s/cluster/%s/node/%v" $.Values.mesh $.Values.cluster .id }}
   {{- $hosts := concat (list .host .apiHost) $shared | uniq }}
   {{- $all = append $all (dict "secret" .secret "identity" $identity "hosts" $hosts "days" $days) }}
+{{- end }}
+{{- if .Values.regions.witnessOnly }}
+  {{- $secret := printf "%s-witness" (include "meshkit.name" .) }}
+  {{- $hosts := initial (splitList ":" .Values.regions.witness) }}
+  {{- $all = append $all (dict "secret" $secret "identity" (printf "spiffe://%s/witness" .Values.mesh) "hosts" $hosts "days" $days) }}
 {{- end }}
 {{- if .Values.monitoring.serviceMonitor }}
   {{- $secret := printf "%s-metrics" (include "meshkit.name" .) }}

@@ -44,6 +44,7 @@ rules:
     resourceNames: [{{ include "meshkit.authoritySecret" . | quote }}]
     verbs: {{ ternary $write "[get]" (empty .Values.certificates.authority.secret) }}
   {{- end }}
+  {{- if $pods }}
   - apiGroups: [apps]
     resources: [statefulsets]
     resourceNames: [{{ $name }}]
@@ -56,6 +57,7 @@ rules:
     resources: [pods/eviction]
     resourceNames: [{{ join ", " $pods }}]
     verbs: [create]
+  {{- end }}
 {{- range list "controller" "node" }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1

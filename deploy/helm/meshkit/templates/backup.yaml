@@ -1,4 +1,4 @@
-{{- if .Values.backup.enabled }}
+{{- if and .Values.backup.enabled (not .Values.regions.witnessOnly) }}
 {{- $name := include "meshkit.name" . -}}
 apiVersion: v1
 kind: PersistentVolumeClaim

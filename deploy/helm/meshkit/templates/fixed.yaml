@@ -12,3 +12,6 @@ immutable: true
 data:
   name: {{ include "meshkit.name" . | quote }}
   values: {{ include "meshkit.fixedValues" . | squote }}
+  {{- if .Values.regions.witnessOnly }}
+  witnessOnly: "true"
+  {{- end }}

@@ -1,3 +1,4 @@
+{{- if not .Values.regions.witnessOnly }}
 {{- $name := include "meshkit.name" . -}}
 apiVersion: apps/v1
 kind: StatefulSet
@@ -65,5 +66,6 @@ spec:
     statefulset.kubernetes.io/pod-name: {{ .pod }}
   ports:
     - {name: api, port: 7401}
+{{- end }}
 {{- end }}
 {{- end }}

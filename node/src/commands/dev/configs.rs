@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 
 use crate::certs::files::{self, Secrecy};
 use crate::commands::context;
-use crate::config::sections::Member;
-use crate::config::value::{Paths, Tables, Texts, quote};
+use crate::config::sections::{Member, Tls};
+use crate::config::value::{Paths, Tables, Texts};
 use crate::config::{Config, print};
 use crate::exit::{Exit, Failure};
 use crate::machine::directory::DataDirectory;
@@ -82,20 +82,13 @@ fn write_node(layout: &Layout, mesh: &str, region: &Region, node: &DevNode, foll
 }
 
 fn write_witness(layout: &Layout, mesh: &str, witness: &Process) -> Result<(), Failure> {
-    let paths = [
-        witness.data(),
-        layout.file("ca.crt"),
-        witness.file("crt"),
-        witness.file("key"),
-    ];
-    let [data, ca, cert, key] = paths.map(|path| quote(&path.to_string_lossy()));
-    let text = format!(
-        "# The witness of a development mesh. `meshkit-node witness --config` with this file starts it by hand.\n\n\
-         [witness]\nmesh = {}\nlisten = {}\ndata_dir = {data}\n\n\
-         [tls]\nca_file = {ca}\ncert_file = {cert}\nkey_file = {key}\n",
-        quote(mesh),
-        quote(&witness.address()),
-    );
+    let tls = Tls {
+        ca_file: layout.file("ca.crt"),
+        cert_file: witness.file("crt"),
+        key_file: witness.file("key"),
+        ..Tls::default()
+    };
+    let text = print::witness(mesh, &witness.address(), &witness.data(), &tls);
     write(&witness.file("toml"), &text, Secrecy::Public)
 }
 

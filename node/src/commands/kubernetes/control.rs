@@ -4,14 +4,16 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use api_https::kubernetes::Api;
+use serde_json::{Value, json};
 
 use super::progress::{Progress, set_ready};
 use super::rollout::{self, Pod, PodObserver};
-use super::settings::Settings;
+use super::settings::{RegionSettings, Settings};
 use super::{certificates, founding, mesh, read_only};
 use crate::certs::files::{self, Secrecy};
 use crate::commands::paths::input_file;
 use crate::commands::printing::println;
+use crate::commands::regions_file;
 use crate::exit::{Exit, Failure};
 
 const BUSY_INTERVAL: Duration = Duration::from_secs(2);
@@ -62,13 +64,16 @@ struct Controller {
     placement: Progress,
     /// Makes this process's idempotency keys unique.
     nonce: u64,
-    /// True once the services' namespaces and the read-only nodes have matched the settings.
+    /// True once the services' namespaces, the regions and the read-only nodes have matched the settings.
     is_mesh_configured: bool,
 }
 
 impl Controller {
     /// Does all that is due. The error lists what is left.
     async fn reconcile(&mut self) -> Result<(), String> {
+        if self.settings.endpoints.is_empty() {
+            return certificates::maintain(&self.api, &self.settings).await;
+        }
         // This also keeps the values of a refused upgrade from reaching the certificates.
         let pods = self.observer.observe(&self.api, &self.settings).await?;
         self.placement.report(
@@ -93,7 +98,13 @@ impl Controller {
             for name in ["ca.crt", "context.toml"] {
                 self.write(name, client.value(name))?;
             }
-            self.apply_namespaces().await?;
+            if !self.settings.namespaces.is_empty() {
+                self.apply(&json!({ "namespaces": self.settings.namespaces }).to_string())
+                    .await?;
+            }
+            if let Some(regions) = &self.settings.regions {
+                self.enrol(regions).await?;
+            }
             read_only::reconcile(&self.settings, self.nonce, MESH_TIMEOUT).await?;
             self.is_mesh_configured = true;
         }
@@ -130,13 +141,30 @@ impl Controller {
         Ok(file.display().to_string())
     }
 
-    /// Applies the keys that the values name. It keeps all others, and never deletes a namespace.
-    async fn apply_namespaces(&self) -> Result<(), String> {
-        if self.settings.namespaces.is_empty() {
-            return Ok(());
-        }
-        let content = serde_json::json!({ "namespaces": self.settings.namespaces });
-        let file = format!("--file={}", self.write("namespaces.json", &content.to_string())?);
+    async fn enrol(&self, regions: &RegionSettings) -> Result<(), String> {
+        let cluster = format!("--in-cluster={}", self.settings.cluster);
+        let listed = mesh::run(
+            &["clusters", "list", "--json", &cluster, "--consistency=local"],
+            MESH_TIMEOUT,
+        )
+        .await?;
+        let listed: Value =
+            serde_json::from_str(&listed).map_err(|error| format!("cannot list the clusters: {error}"))?;
+        let is_described = |id: &str| {
+            listed["items"]
+                .as_array()
+                .into_iter()
+                .flatten()
+                .any(|one| one["id"] == id)
+        };
+        let ids = std::iter::once(&self.settings.cluster).chain(&regions.passives);
+        self.apply(&regions_file::text(&regions.witness, ids, is_described))
+            .await
+    }
+
+    /// Applies the keys that the values name. It keeps all others, and deletes nothing.
+    async fn apply(&self, content: &str) -> Result<(), String> {
+        let file = format!("--file={}", self.write("values.yaml", content)?);
         // After a failover, the active region may not know this cluster's tokens. So compare here first.
         let cluster = format!("--in-cluster={}", self.settings.cluster);
         if mesh::run(

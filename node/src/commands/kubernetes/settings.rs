@@ -14,7 +14,7 @@ pub struct Settings {
     pub cluster: String,
     /// The checksum of the StatefulSet that was rendered with these settings.
     pub checksum: String,
-    /// The URL of each node's API, from node 1 on.
+    /// The URL of each node's API, from node 1 on. The release of a witness has none.
     pub endpoints: Vec<String>,
     /// The time for which the pods' readiness must stay unchanged before one is replaced.
     pub min_ready_seconds: u64,
@@ -29,6 +29,16 @@ pub struct Settings {
     pub namespaces: serde_json::Map<String, serde_json::Value>,
     /// The read-only nodes, if the controller has the right to add and remove them.
     pub read_only: Option<ReadOnlySettings>,
+    pub regions: Option<RegionSettings>,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RegionSettings {
+    /// The ids of the other clusters, in the order in which they take over.
+    pub passives: Vec<String>,
+    /// `host:port` of the witness.
+    pub witness: String,
 }
 
 #[derive(Debug, Deserialize)]

@@ -14,27 +14,15 @@ pub enum Host {
     Address(IpAddr),
 }
 
+fn refusal(text: &str, why: &str) -> String {
+    let shown: String = text.chars().take(300).collect();
+    format!("cannot use {shown:?} as a host: {why}")
+}
+
 impl Host {
     /// Parses the hosts of one cluster. The error names the cause and the cure.
-    pub fn parse_all(texts: &[String]) -> Result<Vec<Self>, String> {
-        let mut hosts = Vec::new();
-        for text in texts {
-            let shown: String = text.chars().take(300).collect();
-            let refuse = |why: &str| format!("cannot use {shown:?} as a host: {why}");
-            let host = Self::parse(text).map_err(refuse)?;
-            if hosts.contains(&host) {
-                return Err(refuse("it is listed twice. Give each node its own host"));
-            }
-            if hosts
-                .first()
-                .is_some_and(|first| first.is_loopback() != host.is_loopback())
-            {
-                return Err(refuse(
-                    "other machines cannot reach a loopback address. Use loopback addresses for all hosts, or for none",
-                ));
-            }
-            hosts.push(host);
-        }
+    pub fn parse_all<'a>(texts: impl Iterator<Item = &'a str>) -> Result<Vec<Self>, String> {
+        let hosts: Vec<_> = texts.map(Self::parse).collect::<Result<_, _>>()?;
         let why = match hosts.len() {
             3 | 5 => return Ok(hosts),
             1 => "one node tolerates no failure. Give three or five hosts, or try MeshKit with `meshkit-node dev`",
@@ -44,7 +32,26 @@ impl Host {
         Err(format!("cannot set up a cluster of {}: {why}", hosts.len()))
     }
 
-    fn parse(text: &str) -> Result<Self, &'static str> {
+    /// Checks that the hosts can be the machines of one mesh.
+    pub fn check_together(hosts: &[&Self]) -> Result<(), String> {
+        for (index, host) in hosts.iter().enumerate() {
+            let why = if hosts[..index].contains(host) {
+                "it is listed twice. Give each node and the witness its own host"
+            } else if hosts[0].is_loopback() != host.is_loopback() {
+                "other machines cannot reach a loopback address. Use loopback addresses for all hosts, or for none"
+            } else {
+                continue;
+            };
+            return Err(refusal(&host.plain(), why));
+        }
+        Ok(())
+    }
+
+    pub fn parse(text: &str) -> Result<Self, String> {
+        Self::canonical(text).map_err(|why| refusal(text, why))
+    }
+
+    fn canonical(text: &str) -> Result<Self, &'static str> {
         let unbracketed = text.strip_prefix('[').and_then(|text| text.strip_suffix(']'));
         if let Ok(address) = unbracketed.unwrap_or(text).parse::<IpAddr>() {
             let address = address.to_canonical();

@@ -1,14 +1,15 @@
-//! `meshkit-node setup`: all files of a new mesh on three or five hosts.
+//! `meshkit-node setup`: all files of a new mesh, or of further regions and their witness.
 //!
 //! ```text
 //! <out>/host-<host>/  node.toml, node.crt, node.key, ca.crt, jwt.pub, meshkit-node.service, install.sh
-//! <out>/operator/     context.toml, admin.jwt, ca.crt, ca.key, jwt.pub, jwt.key
+//! <out>/operator/     context.toml, admin.jwt, ca.crt, ca.key, jwt.pub, jwt.key, regions.yaml
 //! ```
 //!
 //! It uses no network. It writes into a temporary folder and renames that, so `<out>` is complete or absent.
 
 mod contents;
 mod host;
+mod plan;
 mod steps;
 
 use std::fs::Permissions;
@@ -19,9 +20,8 @@ use std::path::{Path, PathBuf};
 use api_input::standard;
 use clap::Args;
 
-use self::host::Host;
+use self::plan::Plan;
 use crate::certs::authority::Authority;
-use crate::commands::certs::validate_id;
 use crate::commands::paths::{input_file, output_path, secret_file};
 use crate::commands::printing::println;
 use crate::exit::{Exit, Failure};
@@ -34,8 +34,18 @@ const OPERATOR: &str = "operator";
 #[derive(Debug, Args)]
 pub struct Options {
     /// Three or five host names or IP addresses, at which clients and the other nodes reach each node.
-    #[arg(value_name = "HOST", required = true)]
+    #[arg(value_name = "HOST", required_unless_present = "existing")]
     hosts: Vec<String>,
+    /// A further region: its cluster's id, and its three or five hosts. Several take over in the order given.
+    #[arg(long, value_name = "CLUSTER=HOST,HOST,HOST", requires = "witness")]
+    passive: Vec<String>,
+    /// The host of the witness, at a site without a cluster. It listens on the API port.
+    #[arg(long, value_name = "HOST", requires = "passive")]
+    witness: Option<String>,
+    /// Add the regions to a running mesh. Give a node.toml of its active cluster; the files that it names are copied.
+    #[arg(long, value_name = "FILE", value_parser = input_file())]
+    #[arg(requires_all = ["passive", "ca"], conflicts_with_all = ["hosts", "mesh", "cluster"])]
+    existing: Option<PathBuf>,
     /// The mesh's id. It cannot be changed later.
     #[arg(long, default_value = "prod")]
     mesh: String,
@@ -67,9 +77,7 @@ pub struct Options {
 /// # Errors
 /// An argument is invalid, the folder exists, or a file cannot be written. Nothing is left behind.
 pub fn run(options: &Options) -> Result<(), Failure> {
-    let hosts = Host::parse_all(&options.hosts).map_err(|why| Failure::new(Exit::Config, why))?;
-    validate_id("mesh", &options.mesh)?;
-    validate_id("cluster", &options.cluster)?;
+    let plan = Plan::new(options)?;
     if options.api_port == options.raft_port {
         let why = "cannot use one port for the API and for consensus: change --api-port or --raft-port";
         return Err(Failure::new(Exit::Config, why));
@@ -83,12 +91,12 @@ pub fn run(options: &Options) -> Result<(), Failure> {
         .permissions(Permissions::from_mode(0o700))
         .tempdir_in(&parent)
         .map_err(failed)?;
-    let expiry_s = contents::write(draft.path(), options, &hosts, own_ca)?;
+    let expiry_s = contents::write(draft.path(), options, &plan, own_ca)?;
     // If the name was taken meanwhile, this fails unless it is an empty folder.
     std::fs::rename(draft.path(), &out).map_err(failed)?;
     drop(draft.keep());
     folders::sync(&parent).map_err(failed)?;
-    println!("{}", steps::text(&out, options, &hosts, expiry_s));
+    println!("{}", steps::text(&out, options, &plan, expiry_s));
     Ok(())
 }
 

@@ -6,7 +6,7 @@ scp() {
     machine=${MACHINES:?}/${3%:}
     mkdir -p "$machine/home" "$machine/etc/systemd/system"
     cp -r "$2" "$machine/home/"
-    (cd "$machine/home/$2" && sed -i -E "s#/etc/|/var/lib/#$machine&#g" install.sh node.toml meshkit-node.service)
+    (cd "$machine/home/$2" && sed -i -E "s#/etc/|/var/lib/#$machine&#g" install.sh ./*.toml ./*.service)
 }
 
 # ssh -t HOST COMMAND
@@ -45,7 +45,7 @@ install() {
 
 # Starting a unit writes its command to the file `started`, and the test runs that.
 systemctl() {
-    unit=$MACHINE/etc/systemd/system/meshkit-node.service
+    for name; do unit=$MACHINE/etc/systemd/system/$name.service; done
     case $1 in
     cat) cat "$unit" ;;
     enable) sed -n 's/^ExecStart=//p' "$unit" >"$MACHINE/started" ;;
