@@ -103,6 +103,7 @@ def owners(tmp_path_factory: pytest.TempPathFactory) -> dict[str, str]:
             previous, owner = owner, start(f"next{len(seen)}")
             previous.stop()
         owner.stop()
+        mesh.kill()
         mesh.restore(folder / "backup", "second", "--longest-lease", "3s")
         stack.callback(start("last").stop)
         assert next_token().shard_epoch < 10

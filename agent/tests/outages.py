@@ -67,6 +67,9 @@ def restore(site: Site) -> None:
     site.is_carts_uncertain = True
     backup = site.folder / "mesh.backup"
     site.mesh.cli("backup", "save", str(backup))
+    site.mesh.kill()
+    # Owners would keep serving through a quicker restore.
+    site.wait_for_outage()
     site.mesh.restore(backup, "restored")
     assert site.expect_unserved(site.wait_for_outage(), "leases_paused")["served"] == 0
     expect_lost_lease(site)

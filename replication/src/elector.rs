@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use statemachine::record::{Voter, VoterVersion};
-use statemachine::{ClusterId, Epoch, Term};
+use statemachine::{ClusterId, Epoch, Revision, Term};
 
 use crate::ballot::{Ballot, Claim, Denial, PROMISE};
-use crate::wire::fencing::{Motion, VoterReport};
+use crate::wire::fencing::{ClusterReport, Hearing, Motion, Probe, VoterReport};
 
 /// Maximum number of reporters that an uninformed voter remembers.
 const REPORTERS_MAX: usize = 64;
@@ -20,15 +20,37 @@ pub(crate) struct Elector {
     pub active: Option<ClusterId>,
     /// The informed voters that have reported while this one is uninformed.
     reporters: BTreeSet<Voter>,
+    /// The start of [`Hearing::silence`].
+    heard: Duration,
+    named: Option<(Term, Revision)>,
 }
 
 impl Elector {
-    pub fn new(ballot: Ballot, active: Option<ClusterId>) -> Self {
-        let heard = BTreeSet::new();
+    pub fn new(ballot: Ballot, active: Option<ClusterId>, now: Duration) -> Self {
         Self {
             ballot,
             active,
-            reporters: heard,
+            reporters: BTreeSet::new(),
+            heard: now,
+            named: None,
+        }
+    }
+
+    /// Merges the reports in another cluster's probe.
+    pub fn merge_probe(&mut self, probe: &Probe) {
+        let ClusterReport { claim, position, .. } = &probe.cluster;
+        self.merge_report(&Voter::Cluster(claim.cluster.clone()), &probe.voter);
+        if probe.motion == Motion::Renew {
+            self.named = self.named.max(Some((claim.term, position.revision)));
+        }
+    }
+
+    pub fn hearing(&self, now: Duration) -> Hearing {
+        Hearing {
+            silence: now.saturating_sub(self.heard),
+            named: self.named,
+            votes: self.ballot.informed,
+            obstacle: None,
         }
     }
 
@@ -56,6 +78,9 @@ impl Elector {
 
     /// Decides a motion. See [`Ballot::renew`] for `stored`.
     pub fn decide(&mut self, claim: &Claim, motion: Motion, stored: Epoch, now: Duration) -> Result<(), Denial> {
+        if matches!(motion, Motion::Renew | Motion::Vote(..)) {
+            self.heard = now;
+        }
         match motion {
             Motion::None => Ok(()),
             Motion::Renew => self.ballot.renew(claim, stored, now),

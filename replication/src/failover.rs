@@ -1,16 +1,18 @@
-//! Changes the active cluster: by a planned hand-over (`preflight`, `planned`, `successor`), or in an `emergency`.
+//! Changes the active cluster: by a planned hand-over (`preflight`, `planned`, `successor`), or in an `emergency`, which may be `automatic`.
 
 mod assessment;
+mod automatic;
 mod consequences;
 mod emergency;
 mod planned;
 mod preflight;
+mod silences;
 mod status;
 mod successor;
 
 use std::sync::Arc;
 
-use futures::future::join;
+use futures::future::join3;
 use raft::Error;
 use statemachine::{ApplyOutcome, ClusterId, Outcome, Rejection};
 use tokio::sync::Mutex;
@@ -29,6 +31,7 @@ pub(crate) struct Failover {
     pub fencing: Fencing,
     /// Held during an emergency promotion.
     takeover: Mutex<()>,
+    watch: parking_lot::Mutex<automatic::Watch>,
 }
 
 impl Failover {
@@ -37,12 +40,18 @@ impl Failover {
             ctx: fencing.ctx.clone(),
             fencing,
             takeover: Mutex::new(()),
+            watch: parking_lot::Mutex::default(),
         }
     }
 
-    /// Runs fencing and the controller of planned failovers until it is dropped.
+    /// Runs fencing and planned and automatic failovers until it is dropped.
     pub async fn run(&self) {
-        join(Box::pin(self.fencing.run()), Box::pin(self.run_controller())).await;
+        join3(
+            Box::pin(self.fencing.run()),
+            Box::pin(self.run_controller()),
+            Box::pin(self.run_automatic()),
+        )
+        .await;
     }
 
     /// Serves another cluster's request. Only the leader can.
@@ -56,6 +65,7 @@ impl Failover {
                 Response::Inspect(self.serve_inspect(from, credential, deadline).await?.into())
             }
             Request::Reach(position) => self.serve_reach(position, deadline).await?,
+            Request::Hearing => Response::Hearing(self.serve_hearing(deadline).await?),
         })
     }
 }

@@ -28,7 +28,12 @@ struct Builder<'a> {
     active: Option<ClusterId>,
 }
 
-pub(crate) fn build(ctx: &Context, stream: &Stream, failover: failover::Status) -> v1::ReplicationStatus {
+pub(crate) fn build(
+    ctx: &Context,
+    stream: &Stream,
+    failover: failover::Status,
+    auto_failover: Option<v1::replication_status::AutoFailover>,
+) -> v1::ReplicationStatus {
     let view = ctx.raft.view();
     let mesh = &view.state().mesh;
     let mut ids: BTreeSet<_> = mesh.clusters_after(None).map(|cluster| cluster.id.clone()).collect();
@@ -71,6 +76,7 @@ pub(crate) fn build(ctx: &Context, stream: &Stream, failover: failover::Status) 
             entries: entries.collect(),
         }),
         clusters,
+        auto_failover,
     }
 }
 

@@ -89,7 +89,7 @@ impl Witness {
             .map_err(|why| io::Error::new(io::ErrorKind::InvalidData, why))?
             .unwrap_or_default();
         let ballot = Ballot::start(saved.known, saved.informed, clock.monotonic());
-        let elector = Elector::new(ballot, saved.active.clone());
+        let elector = Elector::new(ballot, saved.active.clone(), clock.monotonic());
         let core = Core {
             clock,
             store,
@@ -128,6 +128,12 @@ impl Witness {
 
     async fn serve(&self, from: &ClusterId, payload: &[u8]) -> Result<Response, Refusal> {
         let Frame { header, body } = Frame::decode(payload)?;
+        if let Request::Fencing(fencing::Request::Hearing) = body {
+            let core = self.core.lock().await;
+            self.header(core.root).check_same_mesh(&header)?;
+            let hearing = core.elector.hearing(core.clock.monotonic());
+            return Ok(Response::Fencing(fencing::Response::Hearing(hearing)));
+        }
         let (Request::Fencing(fencing::Request::Probe(probe)), Some(root)) = (body, header.root) else {
             return Err(Refusal::Unreadable(
                 "a witness serves only probes of seeded clusters".to_owned(),
@@ -152,8 +158,7 @@ impl Witness {
 impl Core {
     fn decide(&mut self, probe: Probe) -> ProbeReply {
         let (claim, now) = (&probe.cluster.claim, self.clock.monotonic());
-        self.elector
-            .merge_report(&Voter::Cluster(claim.cluster.clone()), &probe.voter);
+        self.elector.merge_probe(&probe);
         let known = self.elector.ballot.known;
         if (claim.term, claim.version) == (known.term, known.version) {
             self.elector

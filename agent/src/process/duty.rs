@@ -199,8 +199,10 @@ impl Listener for ServiceDuty {
     }
 
     fn stop(&self, shard: &Shard, token: Token, reason: StopReason) -> BoxFuture<'static, ()> {
-        self.change_memory(|memory| memory.stop(shard, Some(token)));
         let custody = &self.hooks.service.custody;
+        let serving = custody.serving.get().filter(|_| reason == StopReason::Token);
+        let next = serving.map_or(token, |serving| serving.continued_token(token));
+        self.change_memory(|memory| memory.stop(shard, Some(next)));
         let overdue = custody.scope(shard).map_or(0, |scope| custody.count_requests(&scope));
         if overdue > 0 {
             fail_stop(describe_overdue(overdue));

@@ -36,17 +36,12 @@ pub(crate) struct PerShard {
     routes: Option<Arc<Routes>>,
     /// Shards may start before the join has returned.
     pub member: SetOnce<Member>,
-    running: Arc<Mutex<BTreeMap<Shard, Stopper>>>,
+    running: Arc<Mutex<BTreeMap<Shard, (Token, Stopper)>>>,
 }
 
-async fn stop_processes(stoppers: Vec<Stopper>, grace: Duration) {
-    stoppers.iter().for_each(|stopper| _ = stopper.send(grace));
-    join_all(stoppers.iter().map(Stopper::closed)).await;
-}
-
-/// Returns true if the next owner waits for the stop.
-fn is_planned(reason: StopReason) -> bool {
-    matches!(reason, StopReason::Moving | StopReason::Leaving | StopReason::Resized)
+async fn stop_processes(stoppers: Vec<(Token, Stopper)>, grace: Duration) {
+    stoppers.iter().for_each(|(_, stopper)| _ = stopper.send(grace));
+    join_all(stoppers.iter().map(|(_, stopper)| stopper.closed())).await;
 }
 
 impl PerShard {
@@ -64,6 +59,15 @@ impl PerShard {
             member: SetOnce::new(),
             running: Arc::default(),
         })
+    }
+
+    /// Returns true if the next owner waits for the stop. That may be this peer, under the token of a new epoch.
+    fn is_planned(&self, shard: &Shard, reason: StopReason) -> bool {
+        let token = self.running.lock().get(shard).map(|(token, _)| *token);
+        match (reason, token.zip(self.member.get())) {
+            (StopReason::Token, Some((token, member))) => member.serving().continued_token(token) != token,
+            _ => matches!(reason, StopReason::Moving | StopReason::Leaving | StopReason::Resized),
+        }
     }
 
     /// Kills all processes, and waits for their end.
@@ -96,13 +100,13 @@ impl Listener for PerShard {
             routes: self.routes.clone(),
         };
         let (stopper, stop) = watch::channel(Duration::ZERO);
-        self.running.lock().insert(shard.clone(), stopper);
+        self.running.lock().insert(shard.clone(), (token, stopper));
         process.spawn(stop);
         Ok(())
     }
 
     fn stop(&self, shard: &Shard, _: Token, reason: StopReason) -> BoxFuture<'static, ()> {
-        let grace = if is_planned(reason) {
+        let grace = if self.is_planned(shard, reason) {
             self.options.routing.drain
         } else {
             Duration::ZERO
@@ -121,7 +125,7 @@ impl Drain for PerShard {
     }
 
     fn before_stop(&self, shard: &Shard, reason: StopReason) -> BoxFuture<'static, ()> {
-        match is_planned(reason) {
+        match self.is_planned(shard, reason) {
             true => Arc::clone(&self.custody).before_stop(shard.clone()).boxed(),
             false => ready(()).boxed(),
         }

@@ -119,8 +119,7 @@ class DevMesh:
         wait_for(lambda: subprocess.run(read, capture_output=True, timeout=PATIENCE, check=False).returncode == 0)
 
     def restore(self, backup: Path, cluster: str, *flags: str) -> None:
-        """Replaces the only node by a restored one at the same address."""
-        self.kill()
+        """Replaces the only node, which was killed, by a restored one at the same address."""
         config, program = Path(self.nodes[0]["config"]), PROGRAMS / "meshkit-node"
         shutil.rmtree(self.nodes[0]["data"])
         config.write_text(re.sub(r"(?m)^cluster = .*", f'cluster = "{cluster}"', config.read_text()))

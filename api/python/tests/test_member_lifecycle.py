@@ -203,7 +203,7 @@ async def test_new_epoch_replaces_the_watch_and_the_tokens(wire: FakeWire, liste
     async with await join(listener):
         wire.response.epoch = 2
         await sleep(2)
-        assert listener.calls == ["start 8 1.1", "stop 8 epoch", "start 8 2.1"]
+        assert listener.calls == ["start 8 1.1", "stop 8 token", "start 8 2.1"]
 
 
 @virtual

@@ -30,6 +30,7 @@ def test_tokens_rise_if_one_backup_is_restored_twice(tmp_path: Path, caplog: pyt
 
             tokens.append(wait_for(next_token))
             for cluster in ("first", "second"):
+                mesh.kill()
                 mesh.restore(backup, cluster, "--longest-lease", "3s")
                 tokens.append(wait_for(next_token))
             status = mesh.cli("replication", "status")

@@ -105,6 +105,8 @@ pub trait Presence: Send + Sync + 'static {
 pub struct HeartbeatLease {
     /// The time for which the peer may serve, in ms from when it sent the heartbeat. 0 grants nothing.
     pub lease_ms: u64,
+    /// The keeping lease, in ms from sending the heartbeat. It is 0 unless leases are paused.
+    pub keeping_ms: u64,
     /// The delay until the next heartbeat, in ms.
     pub next_ms: u64,
     /// The time after which any lease has expired, in ms, even one that was granted under earlier settings.

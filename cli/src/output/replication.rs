@@ -173,6 +173,9 @@ fn notes(status: &ReplicationStatus, display: DisplayOptions) -> Vec<String> {
     if let Some(witness) = &status.witness {
         notes.extend(with_reason(format!("Witness: {}", witness.address), &witness.why));
     }
+    if let Some(auto) = &status.auto_failover {
+        notes.push(format!("Automatic failover: {} ({})", auto.state, auto.detail));
+    }
     if let Some(failover) = &status.failover {
         notes.push(format!(
             "Failover: {} to {}, {} since {} (operation {})",

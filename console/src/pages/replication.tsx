@@ -86,6 +86,9 @@ function Body({ status }: { status: Schema<"ReplicationStatus"> }) {
             Epoch: status.epoch,
             Fencing: status.fencing,
             "Fencing note": status.fencingNote && <Message text={sentence(status.fencingNote)} />,
+            "Automatic failover": status.autoFailover && (
+              <Message text={`${status.autoFailover.state}: ${status.autoFailover.detail}`} />
+            ),
             Witness: witness?.address,
             "Witness last heard": witness?.lastContact && <Time at={witness.lastContact} />,
             "Witness does not vote": witness?.why && <Message text={witness.why} />,

@@ -51,6 +51,8 @@ struct Inner {
 pub struct HeartbeatResponse {
     /// Time for which the peer may serve, in ms from sending the heartbeat. 0 grants nothing.
     pub lease_ms: u64,
+    /// The keeping lease, in ms from sending the heartbeat. It is 0 unless leases are paused.
+    pub keeping_ms: u64,
     /// Time until the peer's next heartbeat, in ms.
     pub next_ms: u64,
     /// Time after which any lease has expired, in ms.
@@ -102,6 +104,7 @@ impl HeartbeatTracker {
         }
         Some(HeartbeatResponse {
             lease_ms,
+            keeping_ms: table.keeping_lease_ms(peer, stored),
             next_ms,
             longest_expiry_ms,
         })
@@ -248,8 +251,9 @@ impl HeartbeatTracker {
         self.0.lock().table.as_ref().map(Table::longest_lease_ms)
     }
 
+    /// Returns true during the pause of leases, and until this leader knows whether there is one.
     pub(crate) fn are_leases_paused(&self) -> bool {
-        self.0.lock().table.as_ref().is_some_and(Table::is_paused)
+        self.0.lock().table.as_ref().is_none_or(Table::is_paused)
     }
 
     /// Returns the number of transitions into each health state since the process started.

@@ -68,3 +68,20 @@ groups:
           summary: A cluster has been without the witness for a minute.
           description: Run `mesh replication status`. An emergency promotion may need the witness's vote.
           runbook: docs/runbooks/passive-lags.md#meshkitwitnessaway
+      - alert: MeshKitAutoFailoverUsed
+        expr: max by (job) (max_over_time(meshkit_finding{name="AUTO_FAILOVER_USED"}[30s]))
+        labels:
+          severity: warning
+        annotations:
+          summary: A passive cluster has taken over by itself, and may have cut off writes.
+          description: Repeat lost revocations, review `mesh replication tail`, and turn automatic failover on again.
+          runbook: docs/runbooks/passive-lags.md#meshkitautofailoverused
+      - alert: MeshKitAutoFailoverBlocked
+        expr: max by (job) (meshkit_finding{name="AUTO_FAILOVER_BLOCKED"})
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: Automatic failover is set, but no cluster would take over.
+          description: Run `mesh replication status` to see the reason.
+          runbook: docs/runbooks/passive-lags.md#meshkitautofailoverblocked

@@ -151,3 +151,21 @@ tests:
       - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
         eval_time: 65s
         exp_samples: []
+
+  - name: an automatic failover alerts at once, and a blocked one after a minute
+    interval: 5s
+    input_series:
+      - series: 'meshkit_finding{job="mesh", instance="n1", name="AUTO_FAILOVER_USED"}'
+        values: 1x2 stale
+      - series: 'meshkit_finding{job="mesh", instance="n1", name="AUTO_FAILOVER_BLOCKED"}'
+        values: 1x15 stale
+    promql_expr_test:
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 10s
+        exp_samples: [{labels: '{alertname="MeshKitAutoFailoverUsed", job="mesh"}', value: 1}]
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 70s
+        exp_samples: [{labels: '{alertname="MeshKitAutoFailoverBlocked", job="mesh"}', value: 1}]
+      - expr: count by (alertname, job) (ALERTS{alertstate="firing"})
+        eval_time: 90s
+        exp_samples: []

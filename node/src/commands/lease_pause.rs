@@ -26,17 +26,17 @@ impl LeasePause {
         let max_s = pause_s(Terms::lease_max_ms());
         match self.longest_lease {
             _ if is_fenced => println!(
-                "After a promotion of this cluster, peers get no lease for {max_s} s. --longest-lease does not shorten \
+                "After a promotion of this cluster, peers start no shard for {max_s} s. --longest-lease does not shorten \
                  that, because another cluster can raise `presence.lease` until then."
             ),
             None => println!(
-                "Peers get no lease for the first {max_s} s, because the lost writes may have raised `presence.lease` \
+                "Peers start no shard for the first {max_s} s, because the lost writes may have raised `presence.lease` \
                  from {known}. To shorten the pause, name the longest lease that was in use: --longest-lease {} makes \
                  it {} s.",
                 flag_value(terms.lease_ms),
                 pause_s(terms.lease_ms)
             ),
-            Some(named_ms) => println!("Peers get no lease for at least the first {} s.", pause_s(named_ms)),
+            Some(named_ms) => println!("Peers start no shard for at least the first {} s.", pause_s(named_ms)),
         }
     }
 }

@@ -15,6 +15,7 @@ impl ports::Presence for Presence {
         let lease = self.0.record_heartbeat(peer, known, received_ms, report)?;
         Some(HeartbeatLease {
             lease_ms: lease.lease_ms,
+            keeping_ms: lease.keeping_ms,
             next_ms: lease.next_ms,
             longest_expiry_ms: lease.longest_expiry_ms,
         })

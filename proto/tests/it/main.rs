@@ -185,6 +185,7 @@ fn wide_integers_fit_json_numbers() {
         ("seen_revision", counted_by_commits),
         ("view_revision", counted_by_commits),
         ("unchanged_until", counted_by_commits),
+        ("lease_epoch", "only compared with the mesh's epoch"),
         ("mesh_epoch", "one per promotion or restore"),
         ("shard_epoch", counted_by_commits),
         ("epoch_before", counted_by_commits),

@@ -84,6 +84,11 @@ impl Failover {
         }
         if candidacy.authority == Authority::Override {
             assessment.add_note(format!("afterwards, promote no other cluster in any mode until it has contact with {own}: both would take writes"));
+            if mesh.settings().auto_failover_ms > 0 {
+                assessment.add_note(
+                    "automatic failover is on: make sure that no other cluster has taken over, or still can".to_owned(),
+                );
+            }
         }
         if let Some(failover) = mesh
             .failover()
@@ -116,7 +121,7 @@ impl Failover {
         };
         let pause_s = terms.expiry_ms(lost_lease_ms.unwrap_or(terms.lease_ms)) / 1000;
         assessment.add_note(format!(
-            "peers get no lease for {pause_s} s; {approvals}all browser sessions end"
+            "peers start no shard for {pause_s} s; {approvals}all browser sessions end"
         ));
         let voters = voter_config(state);
         if !voters.is_empty() && (candidacy.authority == Authority::Override || voters.sets().any(|set| set.len() <= 2))

@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use raft::Error;
-use statemachine::record::{Voter, VoterConfig};
+use statemachine::record::{Config, Voter, VoterConfig};
 use statemachine::{
     ClusterId, Command, Conditions, Epoch, Inactivity, Origin, Rejection, Request, Role, Seize, TimelineId, next_epoch,
 };
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::assessment::Assessment;
-use super::{Failover, rejection_of};
+use super::{Failover, automatic, rejection_of};
 use crate::fencing::{Bid, Claim, Denial, LEASE, PROMISE, Poll, step_deadline, voter_config};
 
 /// Time without a renewal after which the active cluster is presumed lost. It renews once a second.
@@ -180,6 +180,13 @@ impl Failover {
 
     fn check_role(&self, request: &TakeOver) -> Result<(), Rejection> {
         let (view, cluster) = (self.ctx.raft.view(), self.ctx.cluster_id().clone());
+        // The revisions that an automatic promotion fetches may forbid it.
+        if request.origin.actor == automatic::ACTOR && request.origin.is_internal() {
+            automatic::check_state(view.state()).map_err(|why| Rejection::InvalidArgument {
+                field: Config::AUTO_FAILOVER.to_owned(),
+                why: why.to_owned(),
+            })?;
+        }
         match view.state().role() {
             Role::Empty => Err(view.state().not_active(Inactivity::Empty)),
             Role::Active if self.ctx.raft.may_serve() => Err(Rejection::AlreadyActive { cluster }),
@@ -326,7 +333,7 @@ impl Failover {
         }
     }
 
-    /// Takes over without a vote. Only a planted bug calls it.
+    /// Takes over without a vote. Only planted bugs call it.
     pub(super) async fn seize_unchecked(&self, origin: Origin, deadline: Instant) -> Result<(), Error> {
         let view = self.ctx.raft.view();
         let epoch = next_epoch(

@@ -72,7 +72,9 @@ impl Fencing {
                 .await
                 .and_then(|response| match response {
                     Response::Probe(reply) => Ok(*reply),
-                    Response::Inspect(_) | Response::Reach { .. } => Err(unexpected_response(party)),
+                    Response::Inspect(_) | Response::Reach { .. } | Response::Hearing(_) => {
+                        Err(unexpected_response(party))
+                    }
                 });
         let parties = self.probe_targets();
         let recorded = self.in_session(raft_term, |session, state, now| {
@@ -149,19 +151,21 @@ impl Fencing {
     }
 
     /// Serves another cluster's probe.
-    pub async fn serve_probe(&self, from: &ClusterId, probe: Probe, deadline: Instant) -> Result<ProbeReply, Error> {
+    pub async fn serve_probe(
+        &self,
+        from: &ClusterId,
+        mut probe: Probe,
+        deadline: Instant,
+    ) -> Result<ProbeReply, Error> {
         if probe.cluster.claim.cluster != *from {
             return Err(Error::unavailable(wire::Refusal::WrongSender(from.clone()).to_string()));
         }
         let raft_term = self.confirm_leadership(deadline).await?;
         self.share_term(&probe.voter);
-        if let Some(signed) = probe.hand_over {
+        if let Some(signed) = probe.hand_over.take() {
             self.accept_relayed(signed).await;
         }
-        let sender = Voter::Cluster(from.clone());
-        self.in_session(raft_term, |session, _, _| {
-            session.elector.merge_report(&sender, &probe.voter)
-        })?;
+        self.in_session(raft_term, |session, _, _| session.elector.merge_probe(&probe))?;
         self.share_with_stream(from, &probe.cluster);
         self.probed.send_replace(());
         self.decide(raft_term, &probe.cluster.claim, probe.motion, deadline)

@@ -117,7 +117,7 @@ impl Fencing {
         let mut session = self.session.lock();
         if session.as_ref().is_none_or(|session| session.raft_term < raft_term) {
             let started = self.ctx.clock.monotonic();
-            let elector = Elector::new(Ballot::start(VoterHardState::default(), false, started), None);
+            let elector = Elector::new(Ballot::start(VoterHardState::default(), false, started), None, started);
             let (contacts, grants) = Default::default();
             *session = Some(Session {
                 raft_term,

@@ -41,7 +41,12 @@ impl Handle {
 
     /// Returns roles and lag as this node sees them. Only a leader has contact with other clusters.
     pub fn local_status(&self) -> v1::ReplicationStatus {
-        status::build(&self.ctx, &self.stream, self.failover.status())
+        status::build(
+            &self.ctx,
+            &self.stream,
+            self.failover.status(),
+            self.failover.automatic_status(),
+        )
     }
 
     /// Returns the time since this node was last known to have every write of the active cluster.

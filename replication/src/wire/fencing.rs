@@ -3,19 +3,20 @@
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use statemachine::{ClusterId, Epoch, Hash, Position, Revision, Role};
+use statemachine::{ClusterId, Epoch, Hash, Position, Revision, Role, Term};
 
 use super::stream::Item;
 use crate::ballot::{Bid, Claim, Denial, VoterHardState};
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub(crate) enum Request {
-    /// The only request that the witness serves.
     Probe(Box<Probe>),
     /// Asks the successor of a planned failover for its [`Readiness`].
     Inspect(Option<Credential>),
     /// Waits briefly until the successor has committed a position.
     Reach(Position),
+    /// Asks a voter for its [`Hearing`]. Since feature level 5.
+    Hearing,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -27,6 +28,20 @@ pub(crate) enum Response {
         role: Role,
         digest: Option<Hash>,
     },
+    Hearing(Hearing),
+}
+
+/// A voter's last news of the active cluster, for an automatic failover.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct Hearing {
+    /// The time since the last request for a renewal or a vote, or since the voter's start.
+    pub silence: Duration,
+    /// The latest term and revision of a request for a renewal, since that start.
+    pub named: Option<(Term, Revision)>,
+    /// False if the voter has lost its state.
+    pub votes: bool,
+    /// From a cluster: the reason why it would not take over.
+    pub obstacle: Option<String>,
 }
 
 /// A confirmed leader's report to another cluster or to the witness.

@@ -147,5 +147,12 @@ fn frames_keep_their_encoding() {
         chain: Hash([2; 32]),
         digest: Hash([3; 32]),
     });
+    text += &line(Request::Fencing(fencing::Request::Hearing));
+    text += &line(Response::Fencing(fencing::Response::Hearing(fencing::Hearing {
+        silence: Duration::from_secs(1),
+        named: Some((TERM, Revision(9))),
+        votes: true,
+        obstacle: Some("x".into()),
+    })));
     assert!(text == include_str!("golden.txt"), "the encoding changed to:\n{text}");
 }

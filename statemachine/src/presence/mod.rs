@@ -15,8 +15,8 @@
 //! It also ends after two leases, if another peer of a joined service has responded throughout.
 //! Draining and leaving peers are exempt: their silence is expected, and their shards must move anyway.
 //!
-//! After the history is forked at an earlier revision, leases may exist that it does not record. No lease is granted
-//! and no peer is declared dead until those leases have expired.
+//! After the history is forked at an earlier revision, leases may exist that it does not record. Until those have
+//! expired, no peer is declared dead, and only keeping leases are granted.
 //!
 //! If all disks were rolled back, only the peers know it ([`PeersAhead`]). So a new leader hears the alive peers of a
 //! service before it lets another process of that service become alive.
@@ -25,6 +25,7 @@ mod ahead;
 mod census;
 mod feed;
 mod heartbeat;
+mod keeping;
 mod ranges;
 mod replaced;
 mod report;
@@ -37,6 +38,7 @@ pub use ahead::{PeerAhead, PeersAhead};
 pub use census::{Census, MASS_SILENCE, MassSilence, ReplicatedHealth};
 pub use feed::{HealthChanges, HealthFeed};
 pub use heartbeat::{HeartbeatState, Reports};
+pub use keeping::KEEPING_LEVEL;
 pub use ranges::{RANGE_LOADS_MAX, RANGE_OCTILES_MAX, RangeLoad, RangeReport};
 pub use report::{
     Condition, FAILURE_CHARS_MAX, FAILURES_MAX, HOTTEST_MAX, HotShard, Obstacle, ObstacleKind, Report, RequestCounts,
@@ -434,12 +436,14 @@ impl Table {
     /// Returns true if a suspect peer is still silent, and a successor cannot get a lease before its last one has expired.
     /// Mass silence does not change that. It counts from the suspicion, so `stored` may be from any leadership.
     ///
-    /// During a pause of leases, the peer can only hold one of the lost history, and the successor waits for those.
+    /// During a pause of leases, the successor waits for those of the lost history anyway.
     #[must_use]
     pub fn lease_expired(&self, peer: &PeerId, stored: ReplicatedHealth, now_ms: u64) -> bool {
         stored.health == Health::Suspect
             && now_ms >= self.silent_at_ms(peer, stored)
-            && (self.outstanding.has_lost || self.leases_expired(stored.since_ms, now_ms) || is_planted("hasty-death"))
+            && (self.keeping_leases_expired(stored.since_ms, now_ms)
+                || self.leases_expired(stored.since_ms, now_ms)
+                || is_planted("hasty-death"))
     }
 
     /// Returns the longest lease that any leader may have granted.

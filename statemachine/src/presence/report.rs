@@ -132,6 +132,8 @@ pub struct Report {
     pub telemetry: BTreeMap<String, u64>,
     /// The revision of the peer's view of its shards.
     pub seen_revision: Revision,
+    /// The epoch of the lease under which it serves; 0 without one, and from peers up to 0.3.0.
+    pub lease_epoch: u64,
     /// The clusters that it can connect to.
     pub reachable_clusters: Vec<ClusterId>,
     /// The clusters that it cannot connect to.

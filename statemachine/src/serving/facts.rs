@@ -190,7 +190,9 @@ impl<'a> Facts<'a> {
             Cause::Draining | Cause::ServiceStopped => return None,
             Cause::ControlPlaneDown | Cause::LeaseExpired if !needs_lease => return None,
             // The lost history may have given the shard to another peer, and no shard starts without a lease.
-            Cause::RolledBack | Cause::LeasesPaused => needs_lease && owner.health != Health::Suspect,
+            Cause::RolledBack | Cause::LeasesPaused => {
+                entry.is_certain && needs_lease && owner.health != Health::Suspect
+            }
             _ => entry.is_certain,
         };
         // A peer may have got the shard after its trouble began.

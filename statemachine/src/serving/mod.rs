@@ -10,6 +10,7 @@ mod judge;
 mod merge;
 mod observer;
 mod outage;
+mod paused;
 mod reported;
 mod stored;
 mod tracks;

@@ -11,6 +11,7 @@ use super::{
     judge::Judge,
     merge::{ENDED_KEPT_MS, TOLERANCE_MS, kept_around, merge},
     outage::{Outage, State},
+    paused::{paused_owners, wants_lease},
     reported::{Entries, Reader, Resumption, evidence_of, lacks},
     tracks::{Evidence, Sighting, Tracks, is_relapse, remember},
     traffic::{Meters, Traffic},
@@ -19,7 +20,7 @@ use super::{
 use crate::{
     MeshState, NamespaceId, ObserveServing, Revision, Stamp,
     presence::{ObstacleKind, PeersAhead, Reports},
-    record::{Cause, Health, Namespace, Observation, Observations, Ownership, PastOutage, Peer, Shard, ShardId},
+    record::{Cause, Health, Namespace, Observation, Observations, Ownership, PastOutage, Shard, ShardId},
 };
 
 /// No ordinary election takes longer.
@@ -440,22 +441,27 @@ impl Observer {
 /// Returns the observations of a namespace that the leader makes itself.
 fn own_entries(input: &Input<'_>, namespace: &Namespace, before: Option<&Observations>) -> Vec<Observation> {
     let (mesh, now_ms, service) = (input.mesh, input.now.wall_ms, namespace.service_name());
-    let lasting = |cause, since_ms| {
-        let mut known = before.into_iter().flat_map(|before| before.of_owner(None));
-        let known = known.find(|entry| entry.cause == cause && entry.until_ms.is_none());
-        Observation::new(cause, known.map_or(since_ms, |entry| entry.since_ms))
+    let lasting = |owner: Option<_>, cause, is_certain, since_ms| {
+        let mut known = before.into_iter().flat_map(|before| before.of_owner(owner));
+        let known = known.find(|entry| (entry.cause, entry.is_certain, entry.until_ms) == (cause, is_certain, None));
+        Observation {
+            owner: owner.cloned(),
+            is_certain,
+            ..Observation::new(cause, known.map_or(since_ms, |entry| entry.since_ms))
+        }
     };
-    let wants_lease = |peer: &Peer| matches!(peer.health, Health::Alive | Health::Suspect) || peer.is_starting();
     let has_peers = || mesh.uses_heartbeats() && mesh.peers_allowed_in(namespace).any(wants_lease);
     let mut entries = Vec::from_iter(
         mesh.stopped_wall_ms(service)
-            .map(|at_ms| lasting(Cause::ServiceStopped, at_ms)),
+            .map(|at_ms| lasting(None, Cause::ServiceStopped, true, at_ms)),
     );
     if input.ahead.blocks(&service.parse().ok()) {
-        entries.push(lasting(Cause::RolledBack, now_ms));
+        entries.push(lasting(None, Cause::RolledBack, true, now_ms));
     }
     if input.is_paused && has_peers() {
-        entries.push(lasting(Cause::LeasesPaused, now_ms));
+        for (owner, is_certain) in paused_owners(input, namespace) {
+            entries.push(lasting(owner, Cause::LeasesPaused, is_certain, now_ms));
+        }
     }
     // This covers peers that report no obstacles.
     let expired_ms = input.expired_ms();

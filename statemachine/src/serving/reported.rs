@@ -169,7 +169,10 @@ impl<'a> Reader<'a> {
                     .map(|lasted_ms| since_ms.saturating_add(lasted_ms).min(heard_ms)),
                 is_certain: !matches!(obstacle.kind, ObstacleKind::Stalled | ObstacleKind::KeyFailing),
                 note: obstacle.detail.clone(),
-                ..Observation::new(self.cause_of(&peer.id, &obstacle.kind, since_ms), since_ms)
+                ..Observation::new(
+                    self.cause_of(&peer.id, &obstacle.kind, since_ms, report.lease_epoch > 0),
+                    since_ms,
+                )
             };
             match (&obstacle.kind, &obstacle.namespace) {
                 (ObstacleKind::Unreachable(target), _) => self.read_complaint(peer, target, entry),
@@ -290,11 +293,12 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn cause_of(&self, peer: &PeerId, kind: &ObstacleKind, since_ms: u64) -> Cause {
+    fn cause_of(&self, peer: &PeerId, kind: &ObstacleKind, since_ms: u64, is_leased: bool) -> Cause {
         let Resumption { until_ms, silent, .. } = self.resumption;
         match kind {
             ObstacleKind::NoLease if since_ms < *until_ms && !silent.contains(peer) => Cause::ControlPlaneDown,
             ObstacleKind::NoLease => Cause::LeaseExpired,
+            ObstacleKind::Starting if self.input.is_paused && is_leased => Cause::LeasesPaused,
             ObstacleKind::Starting => Cause::Starting,
             ObstacleKind::Failing | ObstacleKind::KeyFailing => Cause::RequestsFail,
             ObstacleKind::Unreachable(_) => Cause::OwnerUnreachable,
@@ -354,10 +358,7 @@ impl<'a> Reader<'a> {
         };
         // A rollback may have returned any shard to it.
         let is_rolled_back = mesh.observations(&namespace.id).is_some_and(|stored| {
-            let mut pauses = stored
-                .of_owner(None)
-                .iter()
-                .filter(|one| one.cause == Cause::LeasesPaused);
+            let mut pauses = stored.entries.iter().filter(|one| one.cause == Cause::LeasesPaused);
             pauses.any(|one| one.until_ms.is_none_or(|until_ms| until_ms >= entry.since_ms))
         });
         let from_ms = if is_rolled_back { 0 } else { entry.since_ms };

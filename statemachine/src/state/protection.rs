@@ -104,12 +104,16 @@ const PROTECTED_SETTINGS: &[(&str, Direction, &str)] = &[
     ("retention.history_revisions", Direction::Shorter, "history.compact"),
     // A peer that is declared dead loses its shards, as by a forced drain.
     ("presence.lease", Direction::Less, "peers.drain_forced"),
+    ("join.lease", Direction::Less, "peers.drain_forced"),
     ("presence.suspect_after", Direction::Less, "peers.drain_forced"),
     ("presence.drift", Direction::Less, "peers.drain_forced"),
     ("presence.silent_percent", Direction::More, "peers.drain_forced"),
     // In mode `auto` the controller starts plans without approval.
     ("rebalance.mode", Direction::More, "rebalance.execute"),
     ("rebalance.newcomers", Direction::More, "rebalance.execute"),
+    // It promotes one cluster and demotes another, as a failback does.
+    ("replication.auto_failover", Direction::Shorter, "clusters.failback"),
+    ("replication.auto_failover_loss", Direction::More, "clusters.failback"),
 ];
 
 impl Direction {

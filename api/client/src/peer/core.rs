@@ -4,7 +4,9 @@
 
 mod affinity;
 mod deferral;
+mod gate;
 mod hand_over;
+mod keeping;
 mod ranges;
 mod settle;
 mod standby;
@@ -17,7 +19,10 @@ use std::{
 
 use proto::v1::shard::r#move::Step;
 
-use self::{deferral::Deferral, hand_over::HandOver, ranges::ShardSet, standby::Following, view::ShardView};
+use self::{
+    deferral::Deferral, gate::ServingGate, hand_over::HandOver, keeping::Keeping, ranges::ShardSet, standby::Following,
+    view::ShardView,
+};
 use super::{
     Shard,
     event::{Action, Event, Owner, ShardKey, StopReason},
@@ -59,7 +64,7 @@ struct Position {
     revision: u64,
 }
 
-/// The right to serve. It is valid only if a leader of the latest known epoch granted it.
+/// The right to serve. Shards start only if a leader of the latest known epoch granted it.
 #[derive(Debug, Clone, Copy)]
 struct Lease {
     until: Duration,
@@ -113,6 +118,7 @@ pub struct Core {
     /// True if the watch must be replaced, because its node is behind the leader.
     is_watch_lagging: bool,
     lease: Option<Lease>,
+    keeping: Keeping,
     /// True from a refused heartbeat, or from the program giving its lease up, until the next lease.
     lease_revoked: bool,
     heartbeat_due: Option<Duration>,
@@ -140,26 +146,6 @@ pub struct Core {
     /// Shards that changed since the last evaluation. A shard's actions depend only on the gate and on the shards that it overlaps.
     /// An event's cost is therefore independent of the number of shards.
     dirty: DirtyShards,
-}
-
-/// The conditions that apply to all shards.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-struct ServingGate {
-    epoch: u64,
-    leaving: bool,
-    leased: bool,
-    lease_revoked: bool,
-    /// True if the view is from the latest known epoch.
-    has_current_view: bool,
-    /// True if the view has reached `required_position`.
-    is_caught_up: bool,
-}
-
-impl ServingGate {
-    /// Returns true if the peer may start shards, and serve exclusive ones.
-    fn is_open(self) -> bool {
-        !self.leaving && self.leased && self.has_current_view && self.is_caught_up
-    }
 }
 
 #[derive(Debug)]
@@ -191,6 +177,7 @@ impl Core {
             awaited_position: None,
             is_watch_lagging: false,
             lease: None,
+            keeping: Keeping::default(),
             lease_revoked: false,
             heartbeat_due: Some(Duration::ZERO),
             serving: BTreeMap::new(),
@@ -222,8 +209,13 @@ impl Core {
         &self.id
     }
 
-    /// Returns the end of the lease, if there is one for the current epoch.
+    /// Returns the end of the lease that covers the served shards, or else of one for the current epoch.
     pub fn lease_until(&self) -> Option<Duration> {
+        let kept = self.keeping.lease.filter(|_| self.gate.kept);
+        kept.map(|lease| lease.until).or(self.full_lease_until())
+    }
+
+    fn full_lease_until(&self) -> Option<Duration> {
         let lease = self.lease.filter(|lease| lease.epoch == self.known.epoch);
         lease.map(|lease| lease.until)
     }
@@ -263,7 +255,7 @@ impl Core {
     pub fn wake(&self) -> Option<Duration> {
         let lease = self
             .lease_until()
-            .filter(|_| self.gate.leased && !self.serving.is_empty());
+            .filter(|_| (self.gate.leased || self.gate.kept) && !self.serving.is_empty());
         let acks = self.acks.values().filter_map(|ack| match ack.state {
             AckState::RetryAt(at) => Some(at),
             AckState::InFlight | AckState::Done => None,
@@ -302,8 +294,20 @@ impl Core {
                     self.check_watch_lag(now);
                 }
             }
+            Event::Kept {
+                sent,
+                lease,
+                view_revision: revision,
+                epoch,
+            } => {
+                if sent >= self.known_since && epoch == self.known.epoch {
+                    self.offer_keeping(Position { epoch, revision }, sent.saturating_add(lease));
+                }
+            }
             Event::Unanswered => {
-                let is_urgent = self.has_lease(now) && !self.has_lease(now + LEASE_SHORT);
+                let is_urgent = self
+                    .lease_until()
+                    .is_some_and(|until| now < until && until <= now + LEASE_SHORT);
                 self.heartbeat_due = Some(now + if is_urgent { RETRY_URGENT } else { RETRY });
                 self.on_hand_over_failure(now);
             }
@@ -348,7 +352,7 @@ impl Core {
     }
 
     fn on_heartbeat_refused(&mut self, now: Duration) {
-        self.lease = None;
+        (self.lease, self.keeping.lease) = (None, None);
         self.lease_revoked = true;
         self.on_hand_over_failure(now);
         self.heartbeat_due = Some(now + HEARTBEAT_INTERVAL);
@@ -379,7 +383,9 @@ impl Core {
         }
         if lease.is_zero() {
             // Such a response can be lost, so the mesh never counts on it to end a lease.
-            self.lease.take_if(|_| self.lease_revoked);
+            if self.lease_revoked {
+                (self.lease, self.keeping.lease) = (None, None);
+            }
             return;
         }
         if !self.has_lease(now) {
@@ -389,7 +395,7 @@ impl Core {
         self.lease_revoked = false;
         let until = sent.saturating_add(lease);
         self.lease = Some(Lease {
-            until: self.lease_until().map_or(until, |current| current.max(until)),
+            until: self.full_lease_until().map_or(until, |current| current.max(until)),
             epoch: position.epoch,
         });
     }
@@ -406,30 +412,34 @@ impl Core {
 
     /// Returns true if the peer has an unexpired lease for the current epoch.
     fn has_lease(&self, now: Duration) -> bool {
-        self.lease_until().is_some_and(|until| now < until)
+        self.full_lease_until().is_some_and(|until| now < until)
     }
 
-    /// Voids the view and the lease, because the mesh does not continue their history. Call it if the watch fails with
-    /// `diverged`, and then pass an [`Event::Tick`].
+    /// Voids the view, because the mesh does not continue its history. The lease then covers only the served shards.
+    /// Call it if the watch fails with `diverged`, and then pass an [`Event::Tick`].
     pub fn forget_history(&mut self, now: Duration) {
         (self.view_position, self.required_position, self.lease) = (None, Position::default(), None);
-        (self.known_since, self.heartbeat_due) = (now, Some(now));
+        (self.known_since, self.heartbeat_due, self.keeping.offer) = (now, Some(now), None);
     }
 
     fn on_watch_started(&mut self, now: Duration, mesh: String, epoch: u64) {
         if !self.known.mesh.is_empty() && self.known.mesh != mesh {
             // No state carries over to another mesh, not even the epoch.
-            self.known.epoch = 0;
+            (self.known.epoch, self.keeping) = (0, Keeping::default());
             self.clear_view();
             self.forget_history(now);
         }
+        // Another history in the same epoch has no pause that waits for the lease.
+        self.keeping
+            .lease
+            .take_if(|lease| self.view_position.is_none() && epoch <= lease.epoch);
         self.known.mesh = mesh;
         self.watch_epoch = Some(epoch);
         self.awaited_position = None;
         self.observe_epoch(now, epoch);
     }
 
-    /// Raises the known epoch. That invalidates an existing lease, so a heartbeat is sent at once.
+    /// Raises the known epoch. That outdates an existing lease, so a heartbeat is sent at once.
     fn observe_epoch(&mut self, now: Duration, epoch: u64) {
         if epoch > self.known.epoch {
             self.known.epoch = epoch;
@@ -450,28 +460,5 @@ impl Core {
     /// Returns true if the view is from the latest known epoch.
     fn has_current_view(&self) -> bool {
         self.view_position.is_some_and(|seen| seen.epoch >= self.known.epoch)
-    }
-
-    /// Returns the current gate.
-    fn gate(&self, now: Duration) -> ServingGate {
-        ServingGate {
-            epoch: self.known.epoch,
-            leaving: self.leaving.is_some(),
-            leased: self.has_lease(now),
-            lease_revoked: self.lease_revoked,
-            has_current_view: self.has_current_view(),
-            is_caught_up: self.view_position.is_some_and(|seen| seen >= self.required_position),
-        }
-    }
-
-    /// Returns the token under which to serve a shard, or `None` if it must not be served.
-    fn serving_token(&self, gate: ServingGate, key: &ShardKey) -> Option<Token> {
-        if !gate.is_open() {
-            return None;
-        }
-        self.view
-            .get(key)
-            .filter(|shard| shard.is_served_by_owner())
-            .map(|shard| self.token(shard))
     }
 }

@@ -137,6 +137,17 @@ pub enum Event {
         /// The mesh's epoch according to its leader.
         epoch: u64,
     },
+    /// The response to a heartbeat has a keeping lease. Pass it after [`Event::Answered`].
+    Kept {
+        /// The time at which the heartbeat was sent.
+        sent: Duration,
+        /// The response's `keeping_lease`, counted from `sent`.
+        lease: Duration,
+        /// The revision that the view must reach first.
+        view_revision: u64,
+        /// The mesh's epoch according to its leader.
+        epoch: u64,
+    },
     /// A heartbeat was not answered.
     Unanswered,
     /// The mesh does not know this peer or rejects its credential, so the peer must not serve.

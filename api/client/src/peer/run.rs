@@ -301,6 +301,7 @@ impl PeerTask {
             load,
             telemetry: telemetry.into_iter().collect(),
             seen_revision,
+            lease_epoch: self.core.lease_epoch(),
             history_mark: self.contact.borrow().history_mark.clone(),
             ..HeartbeatRequest::default()
         };
@@ -326,6 +327,16 @@ impl PeerTask {
                 sent,
                 after: seen_revision,
                 until: response.unchanged_until,
+                epoch: response.epoch,
+            });
+            let kept = response
+                .as_ref()
+                .ok()
+                .filter(|response| response.keeping_lease.is_some());
+            let kept = kept.map(|response| Event::Kept {
+                sent,
+                lease: duration(response.keeping_lease),
+                view_revision: response.view_revision,
                 epoch: response.epoch,
             });
             let has_ended = handing_over && response.as_ref().is_ok_and(|response| response.hand_over_ended);
@@ -355,8 +366,8 @@ impl PeerTask {
                 }
             };
             // Only a peer that still drains needs the lease of the last response.
-            let outcome = (drains || !has_ended).then_some(outcome);
-            [unchanged, outcome, has_ended.then_some(Event::Leave)]
+            let [outcome, kept] = [Some(outcome), kept].map(|event| event.filter(|_| drains || !has_ended));
+            [unchanged, outcome, kept, has_ended.then_some(Event::Leave)]
                 .into_iter()
                 .flatten()
                 .collect()

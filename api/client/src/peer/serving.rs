@@ -178,6 +178,15 @@ impl Serving {
         self.table.read().lease_until.map(LeaseInstant::to_timer)
     }
 
+    /// Returns the token that continues this one without a break, for a stop with [`StopReason::Token`](super::StopReason).
+    /// If the shard starts under it, no other peer has served it meanwhile, so its cached data is still valid.
+    pub fn continued_token(&self, token: Token) -> Token {
+        match self.table.read().unbroken_epochs {
+            Some((before, mesh_epoch)) if before == token.mesh_epoch => Token { mesh_epoch, ..token },
+            Some(_) | None => token,
+        }
+    }
+
     /// Returns the state of the lease, with the cause if it is lost.
     pub fn lease(&self) -> Lease {
         self.table.read().lease()

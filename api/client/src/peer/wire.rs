@@ -86,7 +86,10 @@ impl Wire for ClientWire {
             client.pulse().begin(sent);
             let response = client.call::<methods::Heartbeat>(request, options).await;
             let response = response.map(|response| response.message);
-            let lease = response.as_ref().ok().map(|response| duration(response.lease));
+            let lease = response
+                .as_ref()
+                .ok()
+                .map(|response| duration(response.keeping_lease.or(response.lease)));
             client.pulse().end(sent, lease);
             let mut response = response?;
             if client.is_strained() {

@@ -30,6 +30,8 @@ def apply(core: Core, now: int, event: Json) -> None:
         case "answered":
             position = Position(event["epoch"], event["viewRevision"])
             core.on_heartbeat_response(now, event["sent"], event["lease"], event["next"], position)
+        case "kept":
+            core.on_keeping_lease(event["sent"], event["lease"], Position(event["epoch"], event["viewRevision"]))
         case "unchanged":
             core.on_unchanged(
                 now, event["sent"], Position(event["epoch"], event["seenRevision"]), event["unchangedUntil"]
@@ -90,8 +92,9 @@ def state(core: Core) -> Json:
     serving, condition = sorted(number for _, number in core.shards.serving), core.condition()
     return {
         "serving": serving,
-        "believed": [] if core.shards.gate.is_open else serving,
+        "believed": [] if core.shards.gate.is_confirmed else serving,
         "leaseUntil": core.lease_until(),
+        "leaseEpoch": core.lease_epoch(),
         "wake": core.wake_at(),
         "condition": condition and v1.Presence.Condition.Name(condition),
     }

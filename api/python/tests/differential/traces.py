@@ -203,6 +203,8 @@ def core_steps(random: Random, settings: Json, decisions: list[Json]) -> Iterato
             until = random.choice([seen, grant["viewRevision"]])
             event = {"type": "unchanged", "sent": beat["sent"], "epoch": grant["epoch"]}
             event |= {"seenRevision": seen, "unchangedUntil": until}
+        elif beat and mesh.rarely("keeping lease", 0.1):
+            event = {"type": "kept", "sent": beat["sent"], **mesh.grant()}
         elif waiting and random.random() < 0.55:
             event = _result(random, mesh, waiting.pop(random.randrange(len(waiting))))
         else:
@@ -286,5 +288,7 @@ def _return(random: Random, mesh: Mesh, call: str) -> Json:
     elif method == "heartbeat":
         grant = mesh.grant()
         durations = {name: f"{grant[name] / 1000}s" for name in ("lease", "next")}
+        if not grant["lease"] and random.random() < 0.7:
+            durations["keepingLease"] = "10s"
         event["response"] = {**grant, **durations, "handOverEnded": random.random() < 0.1}
     return event

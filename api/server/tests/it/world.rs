@@ -134,6 +134,7 @@ impl Presence for TestPresence {
         let lease_ms = table.record_heartbeat(peer, known, received_ms, report);
         Some(HeartbeatLease {
             lease_ms,
+            keeping_ms: table.keeping_lease_ms(peer, known),
             next_ms: 1_000,
             longest_expiry_ms: table.longest_expiry_ms(),
         })

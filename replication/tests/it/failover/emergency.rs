@@ -71,7 +71,7 @@ async fn dry_run_states_the_loss_and_a_refusal_casts_no_vote() {
             "a cannot acknowledge writes: its lease ended 99 s ago",
             "b: 9 of 9 voters, no alarms",
             "writes that a acknowledged after 99:99:99 UTC; it had 9 a second. They stay there, and are exported when it returns",
-            "peers get no lease for 99 s; all browser sessions end",
+            "peers start no shard for 99 s; all browser sessions end",
         ]
     );
     assert_eq!(preview.revision, world.revision("b"));

@@ -82,6 +82,7 @@ impl Handler for RollbackConfig {
 /// From this feature level on, stored settings that this release does not know are kept. Below it, they cause every
 /// change to be rejected, to match the first release.
 const KEEPS_UNKNOWN_SINCE: u32 = 3;
+const AUTO_FAILOVER_MIN_MS: u64 = 10_000;
 
 /// Returns the current overrides.
 fn current_overrides(mesh: &MeshState) -> &Overrides {
@@ -128,7 +129,12 @@ pub(in crate::handlers) fn put_config(
         for (name, value) in overrides.iter().filter(|(name, value)| !stays(name, value)) {
             require_setting(name, mesh)?.check_named(name, *value)?;
         }
-        check_rebalance(mesh, &Settings::from_overrides(&overrides))?;
+        let settings = Settings::from_overrides(&overrides);
+        if (1..AUTO_FAILOVER_MIN_MS).contains(&settings.auto_failover_ms) {
+            let why = "`replication.auto_failover` takes 0 or at least 10s: a shorter silence may be an election";
+            return Err(Rejection::invalid("settings", why));
+        }
+        check_rebalance(mesh, &settings)?;
         Ok(overrides)
     });
     view.check_result(

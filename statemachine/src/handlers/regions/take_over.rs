@@ -11,7 +11,7 @@ use crate::{
     base::term::FIRST_RESTORED_SLOT,
     check,
     handlers::{check_quota, mesh::restore_mesh::fork, require_cluster},
-    record::{Approvers, Cluster, ClusterPhase, EnrolledCluster, Kind, OperationState, Voter, VoterConfig},
+    record::{Approvers, Cluster, ClusterPhase, Config, EnrolledCluster, Kind, OperationState, Voter, VoterConfig},
 };
 
 impl Handler for Seize {
@@ -70,6 +70,7 @@ impl Handler for Seize {
         Ok(effects
             .put(Record::Mesh(mesh.into()))
             .and(put_topology(view, topology))
+            .and(disarm(view.mesh).unwrap_or_default())
             .event(Event::MeshSeized(timeline)))
     }
 }
@@ -97,6 +98,15 @@ impl Seize {
         descriptor.ticket.clone_from(&view.origin.ticket);
         Ok(descriptor)
     }
+}
+
+/// Turns automatic failover off, so that no second one happens before an operator has reviewed the tail.
+fn disarm(mesh: &MeshState) -> Option<Effects> {
+    let mut config = Config::clone(mesh.config()?);
+    let (name, _) = config.overrides.remove_entry(Config::AUTO_FAILOVER)?;
+    config.rollback_of = None;
+    let changed = Event::ConfigChanged { names: vec![name] };
+    Some(Effects::default().put(Record::Config(config.into())).event(changed))
 }
 
 /// Returns true if the set has no majority without the old active cluster.

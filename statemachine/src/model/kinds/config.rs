@@ -294,6 +294,14 @@ settings! {
         join_surge_percent: "join.surge", Percent, 25 in 0..=100,
             "The margin by which joins may exceed `join.peers_max` and `limits.peers`, so that replacements can start.";
     }
+    level 5 {
+        join_lease_ms: "join.lease", Milliseconds, 60_000 in 1_000..=60_000,
+            "The lease of a process that joins without asking for one. `presence.lease` is the limit.";
+        auto_failover_ms: "replication.auto_failover", Milliseconds, 0 in 0..=3_600_000,
+            "The silence of the active cluster after which a passive one takes over, once: 0 for never, or at least 10 s.";
+        auto_failover_loss: "replication.auto_failover_loss", Count, 100 in 0..=1_000_000_000,
+            "The most revisions of the active cluster's last report that an automatic failover may cut off.";
+    }
 }
 
 /// Non-default values of settings, by name.
@@ -389,6 +397,8 @@ impl Config {
     pub const ID: &str = "mesh";
     /// The name of the setting [`Config::witness`].
     pub const WITNESS: &str = "replication.witness";
+    /// The name of the setting that every emergency promotion resets.
+    pub const AUTO_FAILOVER: &str = "replication.auto_failover";
 
     /// Returns the settings in force.
     #[must_use]

@@ -73,8 +73,12 @@ fn name_of_a_silent_peer_is_free_during_a_pause_and_the_peer_inherits_no_lease()
             .lease_expired(&id(name), fleet.known[&id(name)], fleet.now_ms)
     };
     assert!(!is_free(&fleet, "p0"));
-    fleet.table.set_terms(Terms::default(), out(10_000, true));
+    fleet.table.set_terms(Terms::default(), out(60_000, true));
     fleet.second(|peer| peer != 0);
+    let keeping = ["p0", "p1"].map(|name| fleet.table.keeping_lease_ms(&id(name), fleet.known[&id(name)]));
+    assert_eq!(keeping, [0, 10_000]);
+    assert!(!is_free(&fleet, "p0"), "it may hold a keeping lease");
+    fleet.seconds(12, |peer| peer != 0);
     assert!(is_free(&fleet, "p0") && !is_free(&fleet, "p1"));
     // The takeover may be applied only after the pause.
     fleet.table.set_terms(Terms::default(), out(10_000, false));

@@ -259,6 +259,19 @@ fn pause_of_leases_stops_only_owners_that_need_one() {
 }
 
 #[test]
+fn pause_of_leases_spares_an_owner_with_a_keeping_lease() {
+    let mut leader = service(3);
+    let epoch = leader.world.state.mesh.epoch().0;
+    leader.report(0).lease_epoch = epoch;
+    leader.report(1).lease_epoch = epoch + 1;
+    leader.wait(1_000);
+    leader.is_paused = true;
+    leader.wait(20_000);
+    let states = [0, 1, 2].map(|peer| leader.sees(leader.shard_of(peer)).map(|(state, ..)| state));
+    assert_eq!(states, [None, Some(Uncertain), Some(Unserved)]);
+}
+
+#[test]
 fn outage_of_the_control_plane_is_recorded_afterwards() {
     for (peers, do_report) in [(2, true), (100, true), (2, false)] {
         let mut leader = service(peers);

@@ -230,7 +230,7 @@ fn restored_mesh_waits_for_a_lease_that_was_raised_after_the_backup() {
         left.is_zero()
     })
     .unwrap();
-    for text in ["no lease for the first 66 s", "--longest-lease 10s makes it 11 s"] {
+    for text in ["no shard for the first 66 s", "--longest-lease 10s makes it 11 s"] {
         assert!(restored.stdout.contains(text), "{restored:?}");
     }
 

@@ -8,9 +8,13 @@ impl Core {
         self.affinity.contains(shard)
     }
 
-    /// Returns true if the lease was valid and the view current at the last event. If not, the peer serves only
+    /// Returns true if a lease covered the served shards at the last event. If not, the peer serves only
     /// affinity shards, and its ownership is unconfirmed.
     pub fn is_confirmed(&self) -> bool {
+        self.gate.is_confirmed()
+    }
+
+    pub(in crate::peer) fn may_start(&self) -> bool {
         self.gate.is_open()
     }
 
@@ -21,6 +25,9 @@ impl Core {
 
     /// Returns true if a shard that is being served under `token` stays served.
     pub(super) fn keeps_serving(&self, gate: ServingGate, shard: &ShardKey, token: Token) -> bool {
+        if gate.kept && !gate.leaving && statemachine_rules::is_planted("keep-unlisted-shard") {
+            return true;
+        }
         let Some(state) = self.view.get(shard) else {
             return false;
         };
@@ -31,10 +38,7 @@ impl Core {
         if !state.is_served_by_owner() || state.affinity != self.has_affinity(shard) {
             return false;
         }
-        if gate.is_open() {
-            return self.token(state) == token;
-        }
-        // A new mesh epoch alone does not stop the shard. It restarts under the new token once the gate opens.
-        state.affinity && !gate.leaving && !gate.lease_revoked && state.token.shard_epoch == token.shard_epoch
+        let is_covered = gate.is_confirmed() || (state.affinity && !gate.leaving && !gate.lease_revoked);
+        is_covered && Self::has_same_token(gate, token, self.token(state))
     }
 }

@@ -40,8 +40,9 @@ impl Core {
     pub(super) fn defer_stop(&mut self, gate: ServingGate, key: &ShardKey, token: Token) -> bool {
         let before = self.deferred.remove(key);
         let state = self.view.get(key).filter(|state| {
-            let is_served = |served| state.shard.is_same(served) && self.token(state) == token;
-            self.defers && gate.is_open() && state.is_owner && self.working.get(key).is_some_and(is_served)
+            let is_served =
+                |served| state.shard.is_same(served) && Self::has_same_token(gate, token, self.token(state));
+            self.defers && gate.is_confirmed() && state.is_owner && self.working.get(key).is_some_and(is_served)
         });
         let moving = state.and_then(|state| state.moving);
         let Some(moving) = moving.filter(|moving| moving.step == Step::Stopping) else {

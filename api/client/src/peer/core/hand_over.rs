@@ -60,7 +60,7 @@ impl Core {
     pub(super) fn on_hand_over_failure(&mut self, now: Duration) {
         let waits = match self.hand_over {
             None => return,
-            Some(HandOver::Announced(_) | HandOver::Accepted(_)) => self.has_lease(now) && self.has_shards(),
+            Some(HandOver::Announced(_) | HandOver::Accepted(_)) => self.lease_until() > Some(now) && self.has_shards(),
             Some(HandOver::Unsupported(_)) => false,
         };
         if !waits {

@@ -52,7 +52,7 @@ impl Core {
             self.watch_epoch = None;
             actions.push(Action::Follow(self.known.clone()));
         }
-        let gate = self.gate(now);
+        let gate = self.next_gate(now);
         let touched = std::mem::replace(&mut self.dirty, DirtyShards::Some(BTreeSet::new()));
         let shards = match touched {
             DirtyShards::Some(mut shards) if gate == self.gate => {
@@ -69,7 +69,7 @@ impl Core {
         }
         self.stop_and_start(now, gate, &shards, &mut actions);
         debug_assert!(
-            gate.leased || self.serving.keys().all(|shard| self.has_affinity(shard)),
+            gate.leased || gate.kept || self.serving.keys().all(|shard| self.has_affinity(shard)),
             "an exclusive shard is served without a lease"
         );
         self.prepare(&shards, &mut actions);
@@ -158,13 +158,14 @@ impl Core {
 
     fn stop_reason(&self, now: Duration, key: &ShardKey) -> StopReason {
         let is_lease_stale = self.lease.is_some_and(|lease| lease.epoch < self.known.epoch);
-        let needs_lease = !self.has_affinity(key) || self.lease_revoked;
+        let needs_lease = !self.gate.kept && (!self.has_affinity(key) || self.lease_revoked);
         let replaced = self.working.get(key).filter(|shard| self.is_replaced(shard));
         match self.view.get(key).filter(|_| replaced.is_none()) {
             _ if self.leaving.is_some() => StopReason::Leaving,
             _ if needs_lease && (is_lease_stale || !self.has_current_view()) => StopReason::Epoch,
             _ if needs_lease && !self.has_lease(now) => StopReason::Lease,
             Some(shard) if shard.is_owner && shard.moving.is_some() => StopReason::Moving,
+            Some(shard) if shard.is_served_by_owner() && self.gate.kept => StopReason::Epoch,
             Some(shard) if shard.is_served_by_owner() => StopReason::Token,
             None if replaced.is_some_and(|shard| self.is_resized(shard)) => StopReason::Resized,
             Some(_) | None => StopReason::Lost,

@@ -55,6 +55,7 @@ impl Table {
         let (now, before, peer) = (Instant::now(), self.confirmed_until(), core.id());
         self.lease_until = core.lease_until().map(|until| started + until);
         (self.is_confirmed, self.is_leaving) = (core.is_confirmed(), core.is_leaving());
+        self.unbroken_epochs = core.unbroken_epochs();
         let mut obstacles = self.obstacles.lock();
         if let Some(until) = before
             && (until <= now || !(self.is_confirmed || self.is_leaving))

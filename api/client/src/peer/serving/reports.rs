@@ -73,7 +73,7 @@ impl Serving {
 
     /// Returns a heartbeat's obstacles. They cover every shard that the peer should serve and does not.
     pub(super) fn report_obstacles(&self, core: &Core) -> Vec<Obstacle> {
-        let detail = match core.is_confirmed() {
+        let detail = match core.may_start() {
             true => "an earlier request, stop or preparation is still running",
             false => "it waits for a lease or a current view",
         };

@@ -31,6 +31,8 @@ pub(super) struct Table {
     /// [`Core::is_confirmed`] at the last event. The lease may have expired since.
     pub(super) is_confirmed: bool,
     pub(super) is_leaving: bool,
+    /// [`Core::unbroken_epochs`] at the last event.
+    pub(super) unbroken_epochs: Option<(u64, u64)>,
     /// The reason why the last heartbeat brought no lease.
     pub(super) renewal_failure: Option<String>,
     /// True once the peer grants no claims any more, whatever the core says.

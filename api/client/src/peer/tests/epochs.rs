@@ -66,12 +66,7 @@ fn later_epoch_in_a_heartbeat_replaces_the_watch() {
         epoch: 2,
     };
     let actions = core.on(s(2), answered_at(2, s(2), LEASE, 6));
-    assert_eq!(actions, [Action::Follow(known), stop(Why::Epoch)]);
-    assert_eq!(
-        core.on(s(2), Event::Stopped { shard: key() }),
-        [],
-        "not by the old view"
-    );
+    assert_eq!(actions, [Action::Follow(known)]);
     assert_eq!(core.on(s(2), begun(2)), []);
     assert_eq!(
         core.on(s(2), whole(5, vec![at(2)])),
@@ -79,34 +74,40 @@ fn later_epoch_in_a_heartbeat_replaces_the_watch() {
         "not before the view reaches the lease's revision"
     );
     let reached = Event::View(Update::Reached { revision: 6 });
-    assert_eq!(core.on(s(2), reached), [start(2)]);
+    assert_eq!(core.on(s(2), reached), [stop(Why::Token)]);
+    assert_eq!(core.on(s(2), Event::Stopped { shard: key() }), [start(2)]);
 }
 
 #[test]
-fn lease_of_an_earlier_epoch_is_invalid() {
+fn lease_of_an_earlier_epoch_starts_nothing() {
     let mut core = serving();
     core.on(s(1), Event::Unanswered);
-    assert_eq!(core.on(s(1), begun(2)), [beat(5), stop(Why::Epoch)]);
-    core.on(s(1), Event::Stopped { shard: key() });
+    assert_eq!(core.on(s(1), begun(2)), [beat(5)]);
     assert_eq!(core.on(s(1), whole(6, vec![at(2)])), []);
     assert_eq!(
         core.on(s(1), answered(s(1), LEASE, 900)),
         [],
         "the lease is from a deposed leader"
     );
-    assert_eq!(core.on(s(2), answered_at(2, s(1), LEASE, 6)), [beat(6), start(2)]);
+    assert_eq!(
+        core.on(s(2), answered_at(2, s(1), LEASE, 6)),
+        [beat(6), stop(Why::Token)]
+    );
 }
 
 #[test]
 fn watch_resumed_in_a_later_epoch_needs_no_snapshot() {
     let mut core = serving();
     core.on(s(2), begun(2));
-    core.on(s(2), Event::Stopped { shard: key() });
-    core.on(s(2), answered_at(2, s(2), LEASE, 5));
-    assert!(core.serving().is_empty(), "it may yet begin with a snapshot");
+    assert_eq!(
+        core.on(s(2), answered_at(2, s(2), LEASE, 5)),
+        [],
+        "it may yet begin with a snapshot"
+    );
     // The shard is unchanged, but its token has the new epoch.
     let reached = Event::View(Update::Reached { revision: 5 });
-    assert_eq!(core.on(s(2), reached), [start(2)]);
+    assert_eq!(core.on(s(2), reached), [stop(Why::Token)]);
+    assert_eq!(core.on(s(2), Event::Stopped { shard: key() }), [start(2)]);
 }
 
 #[test]
@@ -131,12 +132,12 @@ fn acknowledgement_uses_the_current_token() {
 fn no_state_carries_over_to_another_mesh() {
     let mut core = serving();
     core.on(s(2), begun(7));
-    core.on(s(2), Event::Stopped { shard: key() });
     let another = Event::Begun {
         mesh: "another".to_owned(),
         epoch: 1,
     };
-    core.on(s(3), another);
+    assert!(core.on(s(3), another).contains(&stop(Why::Epoch)));
+    core.on(s(3), Event::Stopped { shard: key() });
     assert_eq!(
         core.on(s(3), answered_at(7, s(2), LEASE, 900)),
         [],

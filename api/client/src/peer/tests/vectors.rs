@@ -54,6 +54,12 @@ pub(super) fn event_of(event: &Value) -> Event {
             until: number("unchangedUntil"),
             epoch: number("epoch"),
         },
+        "kept" => Event::Kept {
+            sent: time("sent"),
+            lease: time("lease"),
+            view_revision: number("viewRevision"),
+            epoch: number("epoch"),
+        },
         "unanswered" => Event::Unanswered,
         "refused" => Event::Refused,
         "begun" => Event::Begun {
@@ -125,6 +131,7 @@ pub(super) fn state_of(core: &Core) -> Value {
         "serving": serving,
         "believed": if core.is_confirmed() { &[] } else { &serving[..] },
         "leaseUntil": core.lease_until().map(|at| at.as_millis()),
+        "leaseEpoch": core.lease_epoch(),
         "wake": core.wake().map(|at| at.as_millis()),
         "condition": core.condition().map(|condition| condition.as_str_name()),
     })

@@ -68,6 +68,10 @@ class Core:
         self._awaited: tuple[Position, float] | None = None
         self._watch_lags = False
         self._lease: _Lease | None = None
+        # The right to continue the served shards in a new epoch. Once it has lapsed, only a full lease renews it.
+        self._kept: _Lease | None = None
+        # The end of a keeping lease, with the position that the view must reach first.
+        self._offer: tuple[Position, float] | None = None
         self._refused = False
         self._heartbeat_at: float | None = 0
         self._phase_since = 0.0
@@ -75,7 +79,12 @@ class Core:
         self._leave_announced = False
 
     def lease_until(self) -> float | None:
-        return self._lease.until if self._lease and self._lease.epoch == self._epoch else None
+        """Returns the end of the lease that covers the served shards, or else of one for the current epoch."""
+        return self._kept.until if self._kept and self.shards.gate.kept else self._full_lease_until()
+
+    def lease_epoch(self) -> int:
+        """Returns the epoch of the lease under which the peer serves; 0 without one."""
+        return self._kept.epoch if self._kept and self.shards.gate.is_confirmed else 0
 
     def condition(self) -> v1.Presence.Condition | None:
         """Returns the condition that heartbeats must carry while the peer stops."""
@@ -86,7 +95,8 @@ class Core:
 
     def wake_at(self) -> float | None:
         """Returns the time at which `settle` must be called if no event arrives."""
-        expiry = self.lease_until() if self.shards.gate.lease_valid and self.shards.serving else None
+        gate = self.shards.gate
+        expiry = self.lease_until() if (gate.lease_valid or gate.kept) and self.shards.serving else None
         times = (self._heartbeat_at, expiry, *self.shards.retry_times())
         return min((time for time in times if time is not None), default=None)
 
@@ -105,6 +115,12 @@ class Core:
         if self.phase not in (Phase.RUNNING, Phase.LEAVING) and self._heartbeat_at is not None:
             self._heartbeat_at = min(self._heartbeat_at, now + _INTERVAL_HAND_OVER_MS)
 
+    def on_keeping_lease(self, sent: float, lease: float, position: Position) -> None:
+        """An earlier offer stays, so that a view that always lags a little still reaches one."""
+        is_first = self._offer is None or self._offer[0].epoch < position.epoch
+        if is_first and sent >= self._mesh_since and position.epoch == self._epoch:
+            self._offer = (position, sent + lease)
+
     def on_unchanged(self, now: float, sent: float, after: Position, until: int) -> None:
         """Advances a view that has reached `after` in its epoch, because nothing changed between there and `until`."""
         if sent < self._mesh_since:
@@ -115,15 +131,15 @@ class Core:
         self._check_watch_lag(now)
 
     def on_heartbeat_failed(self, now: float) -> None:
-        is_urgent = self._has_lease(now) and not self._has_lease(now + _LEASE_SHORT_MS)
-        self._heartbeat_at = now + (_RETRY_URGENT_MS if is_urgent else RETRY_MS)
+        left = (self.lease_until() or 0) - now
+        self._heartbeat_at = now + (_RETRY_URGENT_MS if 0 < left <= _LEASE_SHORT_MS else RETRY_MS)
         # A stopping peer waits for a leader only while it can still serve a shard.
-        stranded = self.phase in _HANDING_OVER and not (self._has_lease(now) and self.shards.has_shards())
+        stranded = self.phase in _HANDING_OVER and not (left > 0 and self.shards.has_shards())
         if stranded or self.phase is Phase.HAND_OVER_UNSUPPORTED:
             self.leave(now)
 
     def on_heartbeat_refused(self, now: float) -> None:
-        self._lease, self._refused = None, True
+        self._lease, self._kept, self._refused = None, None, True
         self.on_heartbeat_failed(now)
         self._heartbeat_at = now + _INTERVAL_REFUSED_MS
         self._leave_announced = self.phase is Phase.LEAVING
@@ -133,16 +149,19 @@ class Core:
             self._enter(now, Phase.HAND_OVER_UNSUPPORTED)
 
     def forget_history(self, now: float) -> None:
-        """Voids the view and the lease, because the mesh does not continue their history."""
-        self.view_position, self._required_position, self._lease = None, Position(), None
+        """Voids the view, because the mesh does not continue its history. The lease then covers only served shards."""
+        self.view_position, self._required_position, self._lease, self._offer = None, Position(), None, None
         self._mesh_since = self._heartbeat_at = now
 
     def on_watch_opened(self, now: float, mesh: str, epoch: int) -> None:
         if self._mesh and self._mesh != mesh:
             # Epochs, revisions and leases of one mesh mean nothing in another.
-            self._epoch = 0
+            self._epoch, self._kept = 0, None
             self.shards.clear()
             self.forget_history(now)
+        if self._kept and self.view_position is None and epoch <= self._kept.epoch:
+            # Another history in the same epoch has no pause that waits for the lease.
+            self._kept = None
         self._mesh, self._watch_epoch, self._awaited = mesh, epoch, None
         self._observe_epoch(now, epoch)
 
@@ -204,8 +223,24 @@ class Core:
             view_in_epoch=self._view_reached(Position(self._epoch, 0)),
             view_caught_up=self._view_reached(self._required_position),
         )
+        gate = gate._replace(kept=self._update_kept(now, gate))
         may_resize, self._may_resize = self._may_resize, False
         return actions + self.shards.reconcile(now, gate, may_resize)
+
+    def _update_kept(self, now: float, gate: Gate) -> bool:
+        """Returns true if the served shards may continue, although none may start."""
+        if gate.has_full_lease:
+            self._kept, self._offer = self._lease, None
+            return False
+        if self._kept and now >= self._kept.until:
+            self._kept = None
+        if self._offer and self._view_reached(self._offer[0]):
+            (position, until), self._offer = self._offer, None
+            self._kept = self._kept and _Lease(max(self._kept.until, until), position.epoch)
+        return self._kept is not None
+
+    def _full_lease_until(self) -> float | None:
+        return self._lease.until if self._lease and self._lease.epoch == self._epoch else None
 
     def _enter(self, now: float, phase: Phase) -> None:
         self.phase = phase
@@ -222,7 +257,7 @@ class Core:
             # During the gap, the mesh may have reassigned shards that the view still shows as owned.
             self._required_position = max(self._required_position, position)
         self._refused = False
-        self._lease = _Lease(max(sent + lease, self.lease_until() or 0), position.epoch)
+        self._lease = _Lease(max(sent + lease, self._full_lease_until() or 0), position.epoch)
 
     def _check_watch_lag(self, now: float) -> None:
         """Checks the view after the watch or the leader has said how far it is complete."""
@@ -235,7 +270,7 @@ class Core:
             self._awaited, self._watch_lags = None, True
 
     def _has_lease(self, now: float) -> bool:
-        return now < (self.lease_until() or 0)
+        return now < (self._full_lease_until() or 0)
 
     def _view_reached(self, position: Position) -> bool:
         return self.view_position is not None and self.view_position >= position

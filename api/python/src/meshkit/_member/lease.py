@@ -22,11 +22,11 @@ class LeaseMonitor:
     def update(self, peer: str, gate: Gate, until: float) -> None:
         """A loss counts from the expiry, even if the process was paused then."""
         now, before = self._clock(), self._until
-        self._gate, self._until = gate, until if gate.is_open else None
-        if before is not None and (before <= now or not (gate.is_open or gate.leaving)):
+        self._gate, self._until = gate, until if gate.is_confirmed else None
+        if before is not None and (before <= now or not (gate.is_confirmed or gate.leaving)):
             _log.warning("peer %s lost its lease: exclusive shards stop until it is renewed: %s", peer, self._cause())
             self._obstacles.begin(LEASE, self._cause(), before)
-        if gate.is_open and (since := self._obstacles.since(LEASE)) is not None:
+        if gate.is_confirmed and (since := self._obstacles.since(LEASE)) is not None:
             _log.warning("peer %s regained its lease after %.1f s", peer, now - since)
             self._obstacles.end(LEASE)
 

@@ -27,11 +27,22 @@ class Gate(NamedTuple):
     lease_valid: bool = False
     view_in_epoch: bool = False
     view_caught_up: bool = False
+    kept: bool = False
+    """True if the served shards may continue, although none may start."""
+
+    @property
+    def has_full_lease(self) -> bool:
+        return self.lease_valid and self.view_in_epoch and self.view_caught_up
 
     @property
     def is_open(self) -> bool:
-        """True if the peer may start shards, and serve exclusive ones."""
-        return not self.leaving and self.lease_valid and self.view_in_epoch and self.view_caught_up
+        """True if the peer may start shards."""
+        return not self.leaving and self.has_full_lease
+
+    @property
+    def is_confirmed(self) -> bool:
+        """True if the peer may continue to serve exclusive shards."""
+        return not self.leaving and (self.has_full_lease or self.kept)
 
 
 @dataclass
@@ -218,27 +229,28 @@ class Reconciler:
 
     def _move_to_defer(self, start: Start) -> int | None:
         shard, view = start.shard, self._view.get(start.shard.key)
-        if not view or shard.key[0] != self._deferring or shard in self._released or not self.gate.is_open:
+        if not view or shard.key[0] != self._deferring or shard in self._released or not self.gate.is_confirmed:
             return None
-        is_unchanged = Start(view.shard, view.token_in(self.gate.epoch), view.affinity) == start
-        return view.move if is_unchanged and view.owned and view.step == STOPPING else None
+        return view.move if self._is_unchanged(start, view) and view.owned and view.step == STOPPING else None
 
     def _keeps_serving(self, start: Start) -> bool:
         gate, view = self.gate, self._view.get(start.shard.key)
-        # The policy differs only if the namespace was deleted and created again.
-        if not view or view.shard != start.shard or not view.servable or view.affinity != start.affinity:
+        if not view or not view.servable or not self._is_unchanged(start, view):
             return False
-        if gate.is_open:
-            return view.token_in(gate.epoch) == start.token
-        # A new mesh epoch alone does not stop an affinity shard: it restarts once the gate opens.
-        same_owner = view.token.shard_epoch == start.token.shard_epoch
-        return view.affinity and same_owner and not gate.leaving and not gate.refused
+        return gate.is_confirmed or (view.affinity and not gate.leaving and not gate.refused)
+
+    def _is_unchanged(self, start: Start, view: ShardView) -> bool:
+        """A new mesh epoch alone restarts a shard only once the gate opens."""
+        token = view.token_in(self.gate.epoch)
+        is_same = token == start.token if self.gate.is_open else token.shard_epoch == start.token.shard_epoch
+        # The policy differs only if the namespace was deleted and created again.
+        return is_same and view.shard == start.shard and view.affinity == start.affinity
 
     def _stop_reason(self, start: Start) -> StopReason:
         gate, view = self.gate, self._view.get(start.shard.key)
         if gate.leaving:
             return StopReason.LEAVING
-        if not start.affinity or gate.refused:
+        if not gate.kept and (not start.affinity or gate.refused):
             if gate.lease_epoch not in (None, gate.epoch) or not gate.view_in_epoch:
                 return StopReason.EPOCH
             if not gate.lease_valid:
@@ -248,7 +260,9 @@ class Reconciler:
             return StopReason.RESIZED if start.shard.is_elastic and is_kept else StopReason.LOST
         if view and view.owned and view.move is not None:
             return StopReason.MOVING
-        return StopReason.TOKEN if view and view.servable else StopReason.LOST
+        if view and view.servable:
+            return StopReason.EPOCH if gate.kept else StopReason.TOKEN
+        return StopReason.LOST
 
     def _start(self, key: ShardKey) -> Iterator[Action]:
         view = self._view.get(key)

@@ -127,7 +127,7 @@ class Session:
             self._execute(action)
         self._announce_deferred(core.shards.deferred)
         gate = core.shards.gate
-        until = core.lease_until() if gate.is_open else None
+        until = core.lease_until() if gate.is_confirmed else None
         self._shared.claims.confirmed_until = -math.inf if until is None else self._began + until / 1000
         self._lease.update(self._peer, gate, self._shared.claims.confirmed_until)
         is_waiting = self._obstacles.since(FIRST_START) is not None
@@ -162,7 +162,7 @@ class Session:
         waiting = {view.shard.key for view in shards.unstarted() if view.affinity or not is_lease_lost}
         if shards.gate.is_open:
             self._obstacles.set_waiting(waiting, "an earlier request, stop or preparation is still running")
-        elif is_lease_lost:
+        elif is_lease_lost or shards.gate.is_confirmed:
             self._obstacles.set_waiting(waiting, _NOT_CONFIRMED)
         elif waiting or self.core.view_position is None:
             # It has never served. One obstacle of all shards also outlasts their splits.
@@ -260,6 +260,7 @@ class Session:
             load=report.load,
             telemetry=report.telemetry,
             seen_revision=action.seen_revision,
+            lease_epoch=core.lease_epoch(),
             history_mark=self._shared.history_mark,
             failures=self._shared.callbacks.failures.report(core.shards.successors),
             obstacles=self._report_obstacles(),
@@ -289,6 +290,8 @@ class Session:
         else:
             position = Position(response.epoch, response.view_revision)
             core.on_heartbeat_response(now, sent, _milliseconds(response.lease), _milliseconds(response.next), position)
+            if response.HasField("keeping_lease"):
+                core.on_keeping_lease(sent, _milliseconds(response.keeping_lease), position)
         self._settle()
 
     def _heartbeat_failed(self, error: MeshError, handing_over: bool) -> None:

@@ -87,7 +87,8 @@ class ClientWire:
             self._was_answered = True
         finally:
             self._last_heartbeat = monotonic() - sent
-        session.lease.end = max(session.lease.end, sent + response.lease.ToMilliseconds() / 1000)
+        lease_ms = response.lease.ToMilliseconds() or response.keeping_lease.ToMilliseconds()
+        session.lease.end = max(session.lease.end, sent + lease_ms / 1000)
         return response
 
     def watch(self, peer: str, mesh: str, epoch: int) -> AsyncGenerator[Begun | Update | Broken, None]:

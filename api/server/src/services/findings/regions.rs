@@ -61,6 +61,16 @@ pub(super) fn of_regions(
             HINT,
         ));
     }
+    found.extend(status.auto_failover.as_ref().and_then(|auto| {
+        let (name, summary) = match auto.state.as_str() {
+            "used" => ("AUTO_FAILOVER_USED", "an automatic failover may have cut off writes"),
+            "blocked" if is_settled && configured > SILENCE_MAX => {
+                ("AUTO_FAILOVER_BLOCKED", "no cluster would take over by itself")
+            }
+            _ => return None,
+        };
+        Some(finding(name, WARNING, summary.to_owned(), &auto.detail, HINT))
+    }));
     found.extend(mesh.failovers_warning().map(|warning| {
         let (summary, hint) = ("few planned failovers are left", "avoid needless failovers");
         finding("FAILOVERS_LOW", NOTICE, summary.to_owned(), &warning, hint)

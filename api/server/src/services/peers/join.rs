@@ -12,7 +12,7 @@ use proto::{
 use statemachine::{
     Command, JoinPeer, JoinPeerWithLease, JoinPeerWithRanges, LeavePeer, PeerId, Record, Rejection, ReportCrash,
     ServiceId,
-    presence::ReplicatedHealth,
+    presence::{ReplicatedHealth, Terms},
     record::{PeerSpec, WEIGHT_DEFAULT},
 };
 use tokio::time::Instant;
@@ -100,6 +100,8 @@ impl Api {
             secret_hash: secret.hash(),
             credential_issued_s: call.principal.issued_s,
         };
+        let usual_ms = self.core.handle.view().state().mesh.settings().join_lease_ms;
+        let lease_ms = lease_ms.or((usual_ms < Terms::lease_max_ms()).then_some(usual_ms));
         let command: Command = match lease_ms {
             _ if current < RECOVERY_LEVEL => join.into(),
             _ if accepts_ranges => JoinPeerWithRanges { join, lease_ms }.into(),

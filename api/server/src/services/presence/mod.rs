@@ -17,7 +17,7 @@ use proto::v1::{self, presence_service_server::PresenceService};
 use statemachine::{
     ClusterId, MeshState, PeerId, Revision,
     presence::{
-        Condition, HeartbeatState, MassSilence, RangeLoad, ReplicatedHealth, Report, RequestCounts,
+        Condition, HeartbeatState, KEEPING_LEVEL, MassSilence, RangeLoad, ReplicatedHealth, Report, RequestCounts,
         SUCCESSOR_INTERVAL_MS, TELEMETRY_MAX, TELEMETRY_NAME_BYTES_MAX, Terms,
     },
     record::{Health, Peer, Topology},
@@ -102,9 +102,14 @@ impl Api {
             false => PeerView::OtherHistory,
         };
         let unchanged_until = self.watches.unchanged_until(&id, report.seen_revision, view.position());
-        let (lease_ms, next_ms) = self.grant_lease(mesh, peer, peer_view, received_ms, report)?;
+        let ([lease_ms, keeping_ms], next_ms) = self.grant_lease(mesh, peer, peer_view, received_ms, report)?;
         Ok(v1::HeartbeatResponse {
-            lease: Some(convert::duration(lease_ms)),
+            lease: Some(convert::duration(match statemachine::is_planted("keep-in-old-field") {
+                true => lease_ms + keeping_ms,
+                false => lease_ms,
+            })),
+            keeping_lease: (keeping_ms > 0 && mesh.feature_level() >= KEEPING_LEVEL)
+                .then(|| convert::duration(keeping_ms)),
             view_revision: view.position().revision.0,
             next: Some(convert::duration(next_ms)),
             health: health(peer.health).into(),
@@ -120,7 +125,7 @@ impl Api {
         })
     }
 
-    /// Records a heartbeat. Returns the lease and the delay until the next heartbeat, in ms.
+    /// Records a heartbeat. Returns the lease, the keeping lease and the delay until the next heartbeat, in ms.
     fn grant_lease(
         &self,
         mesh: &MeshState,
@@ -128,7 +133,7 @@ impl Api {
         peer_view: PeerView,
         received_ms: u64,
         report: Report,
-    ) -> Result<(u64, u64), Error> {
+    ) -> Result<([u64; 2], u64), Error> {
         let count = |lease| {
             self.core
                 .metrics
@@ -142,7 +147,7 @@ impl Api {
         {
             // The peer cannot serve, so it counts as silent. Its shards move once it is declared dead.
             count("outdated_view");
-            return Ok((0, terms.heartbeat_interval_ms()));
+            return Ok(([0, 0], terms.heartbeat_interval_ms()));
         }
         let beat = self
             .core
@@ -152,7 +157,7 @@ impl Api {
         let since_ms = match peer_view {
             PeerView::OtherHistory => {
                 count("none");
-                return Ok((0, beat.next_ms));
+                return Ok(([0, 0], beat.next_ms));
             }
             PeerView::Current => None,
             PeerView::OutdatedSince(since_ms) => Some(since_ms),
@@ -162,12 +167,12 @@ impl Api {
             }
         };
         let used_ms = since_ms.map_or(0, |since_ms| received_ms.saturating_sub(since_ms));
-        let lease_ms = beat.lease_ms.saturating_sub(used_ms);
+        let [lease_ms, keeping_ms] = [beat.lease_ms, beat.keeping_ms].map(|ms| ms.saturating_sub(used_ms));
         count(if lease_ms > 0 { "renewed" } else { "none" });
         // Inherited shards are unserved until the successor is alive.
         let is_successor = peer.is_starting() && mesh.owned_count(&peer.id) > 0;
         Ok((
-            lease_ms,
+            [lease_ms, keeping_ms],
             beat.next_ms
                 .min(if is_successor { SUCCESSOR_INTERVAL_MS } else { u64::MAX }),
         ))
@@ -265,6 +270,7 @@ fn parse_report(message: v1::HeartbeatRequest) -> Result<Report, Error> {
         history_mark: _,
         requests,
         obstacles,
+        lease_epoch,
     } = message;
     let hottest = hottest::parse(&hottest)?;
     let condition = match v1::presence::Condition::try_from(condition) {
@@ -305,6 +311,7 @@ fn parse_report(message: v1::HeartbeatRequest) -> Result<Report, Error> {
         load,
         telemetry: telemetry.into_iter().collect::<BTreeMap<_, _>>(),
         seen_revision: Revision(seen_revision),
+        lease_epoch,
         hottest,
         failures: failures::parse(failures),
         range_loads: ranges::parse(&range_loads),

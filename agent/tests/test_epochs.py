@@ -1,0 +1,35 @@
+"""Agents whose mesh loses its history."""
+
+from contextlib import ExitStack
+from pathlib import Path
+
+from agents import Service, count, request
+from devmesh import DevMesh, wait_for
+
+
+def test_long_lease_outlasts_a_restore_and_its_new_token_restarts_no_service(tmp_path: Path) -> None:
+    with DevMesh(tmp_path) as mesh, ExitStack() as stack:
+        mesh.cli("config", "set", "join.lease=3s", "presence.lease=25s", "--yes")
+        kept, stopped = (Service(mesh, tmp_path / name, stack) for name in ("kept", "stopped"))
+        for service in (kept, stopped):
+            service.folder.mkdir()
+        owner, entry = kept.pair("--lease", "25s", "--cache", "restart")
+        short, _ = stopped.pair("--hold", "50ms")
+        before, counts = request(entry.port, "/echo/k").json(), [count(entry)]
+        mesh.cli("backup", "save", str(tmp_path / "backup"))
+        mesh.kill()
+        wait_for(lambda: request(short.port, "/echo/k").status == 503)
+        mesh.restore(tmp_path / "backup", "restored", "--longest-lease", "25s")
+        wait_for(lambda: [one.shards()[0].serving.cause for one in (kept, stopped)] == ["", "leases_paused"])
+        assert request(short.port, "/echo/k").status == 503
+
+        def has_new_token() -> bool:
+            counts.append(count(entry))
+            after = request(entry.port, "/echo/k").json()
+            assert after["pid"] == before["pid"]
+            return bool(after["headers"]["mesh-fence"] > before["headers"]["mesh-fence"])
+
+        wait_for(has_new_token)
+        assert counts == list(range(1, len(counts) + 1))
+        assert "lease lost" not in owner.log.read_text()
+        wait_for(lambda: request(short.port, "/echo/k").status == 200)
