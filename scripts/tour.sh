@@ -194,27 +194,38 @@ tour_rebalancer() {
 
 # The client is configured with the first region only. It learns the second from the mesh.
 tour_regions() {
-    local pid killed deadline
+    local pid killed port count process visits deadline=$((SECONDS + 90))
     export MESH_CONTEXT=$data_dir/dev-1/context.toml
     pid=$(node_field 1 pid)
-    chapter "Two regions and a witness: dev-1 takes the writes, and dev-2 replicates them"
+    chapter "Two regions and a witness: dev-1 takes the writes. dev-2 replicates them, and may take over by itself"
+    show mesh config set replication.auto_failover=10s presence.lease=60s --yes
+    start_agent 1
+    port=${!agent_pids[*]}
+    visit_home "$port"
+    visits=$count
     show mesh peers register before-outage --endpoint 10.0.2.1:8443
-    deadline=$((SECONDS + 30))
-    until mesh peers get before-outage --in-cluster dev-2 --consistency local >/dev/null 2>&1; do
-        [[ $SECONDS -lt $deadline ]] || fail "the write did not reach dev-2."
+    until mesh peers get before-outage --in-cluster dev-2 --consistency local >/dev/null 2>&1 &&
+        [[ $(mesh replication status) == *armed* ]]; do
+        [[ $SECONDS -lt $deadline ]] || fail "dev-2 is not ready to take over."
         sleep 0.1
     done
     show mesh replication status
-    chapter "Kill the active region, and ask what a takeover would lose"
+    chapter "Kill the active region, and do nothing. dev-2 waits until the lease of dev-1 has expired, so the two never both write"
     show kill -9 "$pid"
     killed=$(now_ms)
-    show mesh clusters promote dev-2 --emergency --dry-run
-    chapter "Promote dev-2. It takes over only after the lease of dev-1 has expired, so the two never both write"
-    show mesh clusters promote dev-2 --emergency --allow-data-loss --confirm dev-2 --reason 'dev-1 is down'
+    until [[ $(mesh replication status) == *'took over'* ]]; do
+        [[ $SECONDS -lt $deadline ]] || fail "dev-2 did not take over."
+        visit_home "$port"
+        [[ $count -eq $((++visits)) ]] || fail "that should be visit $visits."
+        sleep 2
+    done
     show mesh peers register after-outage --endpoint 10.0.2.2:8443
     tell "That write was acknowledged $(($(now_ms) - killed)) ms after the kill. The client's configuration names only dev-1."
+    visit_home "$port"
+    [[ $count -eq $((++visits)) ]] || fail "that should be visit $visits."
+    tell "The service answered every request, and has kept its count."
     mesh peers get before-outage >/dev/null || fail "before-outage was replicated, and is gone."
-    show mesh peers list
+    show mesh audit list --actor system:auto-failover
     show mesh replication status
     tell "The tour continues with one region. To try failovers yourself:"
     tell "  $TARGET_DIR/debug/meshkit-node dev --fresh --regions 2"
@@ -304,7 +315,7 @@ tour() {
     tour_rebalancer
     stop_mesh
 
-    start_mesh --regions 2 --nodes 1
+    start_mesh --service visits --regions 2 --nodes 1
     tour_regions
     stop_mesh
 

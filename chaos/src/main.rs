@@ -60,9 +60,8 @@ enum Mode {
     Services {
         #[command(flatten)]
         seeds: Seeds,
-        /// Makes some namespaces elastic, with splits, merges and a hot key that has readers.
-        #[arg(long)]
-        elastic: bool,
+        #[command(flatten)]
+        options: services::Options,
     },
     /// Runs seeds from 0 with each planted bug until an invariant catches it, and prints the table.
     Plants(PlantsArguments),
@@ -115,7 +114,7 @@ fn main() -> ExitCode {
             Ok(rebalance::run(rebalance::Options { seed, shards })?.outcome())
         }),
         Mode::Regions { seeds, scenario, all } => run_regions(&seeds, scenario, all),
-        Mode::Services { seeds, elastic } => seeds.run(services::command(elastic), |seed| services::run(seed, elastic)),
+        Mode::Services { seeds, options } => seeds.run(&options.command(), |seed| services::run(seed, options)),
         Mode::Plants(arguments) => run_plants(&arguments),
         Mode::TestedPlants => list_tested_plants(),
         Mode::Campaign(_) if plant.is_some() => Err("cannot run a campaign with a planted bug: use `plants`".into()),

@@ -27,8 +27,8 @@ const KEYS: usize = 4 * SHARDS;
 const REST: Duration = Duration::from_secs(6);
 
 /// The agents of a service, oldest first, and a load balancer's list of their ports.
-struct AgentGroup<'a> {
-    service: &'a Service<'a>,
+pub(crate) struct AgentGroup<'a> {
+    service: &'a Service,
     agents: VecDeque<Agent>,
     ports: &'a RwLock<Vec<u16>>,
 }
@@ -39,6 +39,11 @@ impl<'a> AgentGroup<'a> {
         let fleet = Self { service, agents, ports };
         fleet.publish();
         Ok(fleet)
+    }
+
+    /// Returns the process ids of the services.
+    pub fn service_ids(&self) -> io::Result<Vec<String>> {
+        self.agents.iter().map(|agent| get(agent.upstream, "/")).collect()
     }
 
     fn publish(&self) {
@@ -104,14 +109,31 @@ fn count(ports: &RwLock<Vec<u16>>) -> (u64, Vec<io::Error>, Duration) {
 
 /// Replaces agents one by one under load, then grows the service by two and shrinks it again.
 pub(super) fn restart(service: &Service, restarts: u16, report: &mut Report) -> Result<()> {
-    let ports = RwLock::default();
-    let mut fleet = AgentGroup::start(service, &ports)?;
-    wait_until(PATIENCE, "owners", || keys_of(&fleet.agents[0]).is_ok())?;
-    let results = thread::scope(|scope| {
-        let clients = [(); CLIENTS].map(|()| scope.spawn(|| count(&ports)));
+    under_load(service, "restarts and scaling: ", report, |fleet, _| {
         let replace = [AgentGroup::remove, AgentGroup::add].repeat(restarts.into());
         let scale = [AgentGroup::add, AgentGroup::add, AgentGroup::remove, AgentGroup::remove];
-        let changed = replace.iter().chain(&scale).try_for_each(|change| change(&mut fleet));
+        replace.iter().chain(&scale).try_for_each(|change| change(fleet))
+    })
+}
+
+/// Starts a service's agents, and reports what its clients and its store see during `change`.
+pub(crate) fn under_load(
+    service: &Service,
+    prefix: &str,
+    report: &mut Report,
+    change: impl FnOnce(&mut AgentGroup, &mut Report) -> Result<()>,
+) -> Result<()> {
+    let ports = RwLock::default();
+    let mut fleet = AgentGroup::start(service, &ports)?;
+    wait_until(PATIENCE, "owners", || {
+        fleet
+            .agents
+            .iter()
+            .all(|agent| keys_of(agent).is_ok_and(|keys| !keys.is_empty()))
+    })?;
+    let results = thread::scope(|scope| {
+        let clients = [(); CLIENTS].map(|()| scope.spawn(|| count(&ports)));
+        let changed = change(&mut fleet, report);
         ports.write().unwrap_or_else(PoisonError::into_inner).clear();
         changed.map(|()| Vec::from_iter(clients.into_iter().flat_map(|client| client.join())))
     })?;
@@ -120,18 +142,22 @@ pub(super) fn restart(service: &Service, restarts: u16, report: &mut Report) -> 
     let stored: u64 = (0..KEYS)
         .map(|key| read_count(&service.folder.join(key.to_string())))
         .sum();
-    report.note("requests during restarts and scaling", counted);
-    report.check_zero("failed requests", errors.len());
+    report.note(&format!("{prefix}requests"), counted);
+    report.check_zero(&format!("{prefix}failed requests"), errors.len());
     if let Some(error) = errors.first() {
         report.note("the first error", error.to_string().trim());
     }
     report.check(
-        "updates lost or repeated",
+        &format!("{prefix}updates lost or repeated"),
         stored.abs_diff(counted),
         "0",
         stored == counted,
     );
-    report.check_duration("longest wait", results.iter().map(|result| result.2).max(), 2);
+    report.check_duration(
+        &format!("{prefix}longest wait"),
+        results.iter().map(|result| result.2).max(),
+        2,
+    );
     Ok(())
 }
 

@@ -1,6 +1,6 @@
 //! The cost of `mesh agent` beside nginx, and the requests that a restart or a crash costs.
 
-mod changes;
+pub(crate) mod changes;
 mod cpu;
 mod grpc;
 mod http;
@@ -17,7 +17,7 @@ use std::{
 };
 
 use clap::ValueEnum;
-use harness::{Mesh, Running, wait_until};
+use harness::{Mesh, Programs, Running, wait_until};
 
 use crate::{Result, report::Report};
 
@@ -93,9 +93,13 @@ pub fn run(options: &Options, progress: impl Fn(&str)) -> Result<Report> {
 }
 
 /// A service with one namespace.
-struct Service<'a> {
-    mesh: &'a Mesh,
+pub(crate) struct Service {
+    programs: Programs,
+    context: PathBuf,
+    token: String,
     name: &'static str,
+    /// The agents' `--cache`.
+    cache: &'static str,
     /// Holds the counters, logs and exit proofs.
     folder: PathBuf,
 }
@@ -108,20 +112,31 @@ struct Agent {
     upstream: u16,
 }
 
-impl<'a> Service<'a> {
-    fn create(mesh: &'a Mesh, name: &'static str) -> Result<Self> {
+impl Service {
+    pub fn create(mesh: &Mesh, name: &'static str) -> Result<Self> {
         let create = format!("namespaces create {name} --service {name} --shards {SHARDS} --yes");
         mesh.mesh(create.split(' ')).ok()?;
         let folder = mesh.scratch().join(name);
         fs::create_dir(&folder)?;
-        Ok(Self { mesh, name, folder })
+        Ok(Self {
+            programs: mesh.programs().clone(),
+            context: mesh.context("read"),
+            token: mesh.service_token(name)?,
+            name,
+            cache: "none",
+            folder,
+        })
+    }
+
+    pub fn with_cache(self, cache: &'static str) -> Self {
+        Self { cache, ..self }
     }
 
     fn start_agent(&self) -> Result<Agent> {
         let upstream = free_port()?;
         let flags = format!(
-            "agent --service {} --cache none --upstream 127.0.0.1:{upstream}",
-            self.name
+            "agent --service {} --cache {} --upstream 127.0.0.1:{upstream}",
+            self.name, self.cache
         );
         self.start(&flags, upstream)
     }
@@ -135,12 +150,12 @@ impl<'a> Service<'a> {
 
     /// Runs `mesh` with a subcommand and its flags, until it is ready. With the `upstream` 0, it has no service.
     fn start(&self, flags: &str, upstream: u16) -> Result<Agent> {
-        let (port, admin, programs) = (free_port()?, free_port()?, self.mesh.programs());
-        let mut command = programs.command("mesh");
+        let (port, admin) = (free_port()?, free_port()?);
+        let mut command = self.programs.command("mesh");
         command
             .args(format!("{flags} --key path:2 --listen 127.0.0.1:{port} --admin 127.0.0.1:{admin}").split(' '))
-            .env("MESH_CONTEXT", self.mesh.context("read"))
-            .env("MESH_TOKEN", self.mesh.service_token(self.name)?)
+            .env("MESH_CONTEXT", &self.context)
+            .env("MESH_TOKEN", &self.token)
             .env("MESH_RUN_DIR", self.folder.join("run"))
             .stderr(File::create(self.folder.join(format!("{port}.log")))?);
         if upstream != 0 {

@@ -1,5 +1,6 @@
 //! Replication and failover on built programs. Each figure is compared with its limit.
 
+mod automatic;
 mod cost;
 mod emergency;
 mod lag;
@@ -26,6 +27,8 @@ enum Part {
     Planned,
     /// An emergency failover, with clients that were given only the old region.
     Emergency,
+    /// An automatic failover, while services with a lease of 60 s take requests.
+    Automatic,
     /// The active cluster's processor time per write, with and without a passive.
     Cpu,
     /// The rate at which a passive replays a backlog.
@@ -95,6 +98,7 @@ pub fn run(options: &Options, progress: impl Fn(&str)) -> Result<Report> {
         let measure = match part {
             Part::Planned => planned::measure,
             Part::Emergency => emergency::measure,
+            Part::Automatic => automatic::measure,
             Part::Cpu => cost::measure_cpu,
             Part::Replay => cost::measure_replay,
             Part::Lag => lag::measure,

@@ -18,11 +18,7 @@ use clap::ValueEnum;
 use parking_lot::Mutex;
 
 use self::ledger::{Entry, Ledger};
-use crate::{
-    scenarios::{regions, services},
-    seeds,
-    world::report::flag,
-};
+use crate::{scenarios::regions, seeds, world::report::flag};
 
 /// A scenario of the long run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -33,6 +29,8 @@ pub enum Scenario {
     Services,
     /// `services --elastic`.
     Elastic,
+    /// `services --regions`.
+    Failovers,
     /// `rebalance`.
     Rebalance,
     /// `regions` with all faults.
@@ -47,6 +45,7 @@ impl Scenario {
             Self::Run => "run",
             Self::Services => "services",
             Self::Elastic => "elastic",
+            Self::Failovers => "failovers",
             Self::Rebalance => "rebalance",
             Self::Regions => "regions",
             Self::Scripts => "scripts",
@@ -57,7 +56,7 @@ impl Scenario {
     fn shares(self) -> u32 {
         match self {
             Self::Run | Self::Services | Self::Elastic => 3,
-            Self::Rebalance | Self::Regions | Self::Scripts => 1,
+            Self::Failovers | Self::Rebalance | Self::Regions | Self::Scripts => 1,
         }
     }
 
@@ -66,7 +65,8 @@ impl Scenario {
         let script = |script: &regions::Scenario| format!("regions{}", flag("scenario", Some(*script)));
         match self {
             Self::Scripts => regions::Scenario::value_variants().iter().map(script).collect(),
-            Self::Elastic => vec![services::command(true).to_owned()],
+            Self::Elastic => vec!["services --elastic".to_owned()],
+            Self::Failovers => vec!["services --regions".to_owned()],
             _ => vec![self.name().to_owned()],
         }
     }
@@ -97,7 +97,7 @@ pub struct Options {
     #[arg(
         long,
         value_delimiter = ',',
-        default_value = "run,services,elastic,rebalance,regions,scripts"
+        default_value = "run,services,elastic,failovers,rebalance,regions,scripts"
     )]
     scenarios: Vec<Scenario>,
 }

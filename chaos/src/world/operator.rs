@@ -98,16 +98,7 @@ impl<W: Workload> World<W> {
     /// Describes every cluster and the witness to east, under `fencing = lease`.
     pub fn describe_regions(&mut self) -> Result {
         for region in self.layout.regions() {
-            let request = v1::ApplyClusterRequest {
-                id: region.to_string(),
-                region: region.to_string(),
-                fencing: v1::cluster::Fencing::Lease.into(),
-                replication_endpoints: self.layout.nodes(region).into_iter().map(Host::api).collect(),
-                owners: vec!["chaos".to_owned()],
-                if_match: self.descriptor_etag(region)?,
-                ..Default::default()
-            };
-            self.call::<methods::ApplyCluster>(East, request)??;
+            self.describe_cluster(region.name(), region, v1::cluster::State::Unspecified)?;
         }
         let request = v1::PatchConfigRequest {
             settings: [("replication.witness".to_owned(), Host::Witness.api().into())]
@@ -119,10 +110,20 @@ impl<W: Workload> World<W> {
         Ok(())
     }
 
-    fn descriptor_etag(&mut self, region: Region) -> Result<String> {
-        let request = v1::GetClusterRequest { id: region.to_string() };
-        let descriptor = self.call::<methods::GetCluster>(East, request)?;
-        Ok(descriptor.map(|descriptor| descriptor.etag).unwrap_or_default())
+    pub fn describe_cluster(&mut self, id: &str, region: Region, state: v1::cluster::State) -> Result {
+        let before = self.call::<methods::GetCluster>(East, v1::GetClusterRequest { id: id.to_owned() })?;
+        let request = v1::ApplyClusterRequest {
+            id: id.to_owned(),
+            region: region.to_string(),
+            state: state.into(),
+            fencing: v1::cluster::Fencing::Lease.into(),
+            replication_endpoints: self.layout.nodes(region).into_iter().map(Host::api).collect(),
+            owners: vec!["chaos".to_owned()],
+            if_match: before.map(|descriptor| descriptor.etag).unwrap_or_default(),
+            ..Default::default()
+        };
+        self.call::<methods::ApplyCluster>(East, request)??;
+        Ok(())
     }
 }
 

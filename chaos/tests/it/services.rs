@@ -30,3 +30,9 @@ fn elastic_seed_holds_across_both_kinds_of_failover() {
         assert!(log.contains(&format!("the operator begins: {action}")), "{log}");
     }
 }
+
+#[test]
+fn lost_region_is_replaced_without_an_operator_and_owners_keep_their_keys() {
+    let log = trace("services --regions", 0);
+    assert!(log.contains("kept-keys 1"), "{log}");
+}

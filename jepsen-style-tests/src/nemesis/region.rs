@@ -1,8 +1,8 @@
-//! The loss of the active region, an emergency failover, and the failback.
+//! The loss of the active region, an automatic failover, and the failback.
 
 use std::{thread::sleep, time::Duration};
 
-use harness::wait_for;
+use harness::{wait_for, wait_until};
 use proto::v1::{ListAuditRecordsRequest, Status};
 
 use super::{DEADLINE, Nemesis};
@@ -15,6 +15,8 @@ use crate::{
 
 /// Time for which the region takes writes that it cannot replicate. It is within the region's lease.
 const UNREPLICATED_TIME: Duration = Duration::from_secs(1);
+/// It outlasts the calls that are open at the loss, so that no register is used across the fork.
+const SILENCE: &str = "15s";
 
 impl Nemesis<'_> {
     /// The first loss adds a witness and a standby region, so earlier faults strike a mesh of one region.
@@ -28,6 +30,16 @@ impl Nemesis<'_> {
         regions.wait_ready(0)?;
         let (lost, promoted) = (regions.id(0).to_owned(), regions.id(1).to_owned());
         let standby = Cluster::of(regions.region(1))?;
+        self.retry(
+            0,
+            &format!("config set replication.auto_failover={SILENCE} --reason test --yes"),
+        )?;
+        wait_until(DEADLINE, "an armed failover", || {
+            self.testbed
+                .regions
+                .status(0)
+                .is_ok_and(|status| status["autoFailover"]["state"] == "armed")
+        })?;
         self.wait_progress()?;
 
         self.strike(format!("cluster {lost}"));
@@ -41,10 +53,6 @@ impl Nemesis<'_> {
             let status = cluster::status(self.client, standby.endpoint(1)?.clone());
             self.setup.runtime.block_on(status).ok()
         })?;
-        self.retry(
-            1,
-            &format!("clusters promote {promoted} --emergency --allow-data-loss --confirm {promoted}"),
-        )?;
         let fork = Fork {
             revision: self.last_kept(&standby, &status)?,
             cluster: self.setup.cluster.with_standby(&standby),

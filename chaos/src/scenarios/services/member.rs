@@ -249,7 +249,11 @@ impl World {
             .timeout(self.workload.lease_max + JOIN_MARGIN)
             .restart_wait(RESTART_DELAY * u32::from(index % 3 == 1))
             .listener(Arc::new(program.clone()));
-        let join = if index % 4 == 1 { join.lease(SHORT_LEASE) } else { join };
+        let join = if asks_for_short_lease(index) {
+            join.lease(SHORT_LEASE)
+        } else {
+            join
+        };
         let (own, run_dir) = (program.clone(), self.run_dir(host));
         process.spawn(async move {
             let run = async {
@@ -294,4 +298,8 @@ impl World {
             _ => self.run_sentinel(instance.client.host),
         }
     }
+}
+
+pub(super) fn asks_for_short_lease(slot: usize) -> bool {
+    slot % 4 == 1
 }

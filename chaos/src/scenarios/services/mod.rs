@@ -42,19 +42,40 @@ const REQUESTS_MIN: usize = 300;
 /// A run in which fewer keys got a new token covers too little.
 const NEW_TOKENS_MIN: usize = 3;
 
-/// Returns the command line of a run, without the seed.
-#[must_use]
-pub fn command(is_elastic: bool) -> &'static str {
-    if is_elastic { "services --elastic" } else { "services" }
+/// The kind of a run.
+#[derive(Debug, Clone, Copy, clap::Args)]
+pub struct Options {
+    /// Makes some namespaces elastic, with splits, merges and a hot key that has readers.
+    #[arg(long)]
+    elastic: bool,
+    /// Runs several regions with automatic failover, and then loses, recovers or restores the active one among faults.
+    #[arg(long)]
+    regions: bool,
 }
 
-/// Runs one seed. If `is_elastic`, some of its namespaces are elastic.
+impl Options {
+    /// Returns the command line of a run, without the seed.
+    #[must_use]
+    pub fn command(self) -> String {
+        let words = [
+            ("services", true),
+            (" --elastic", self.elastic),
+            (" --regions", self.regions),
+        ];
+        words
+            .into_iter()
+            .filter_map(|(word, is_set)| is_set.then_some(word))
+            .collect()
+    }
+}
+
+/// Runs one seed.
 ///
 /// # Errors
 /// The simulation itself failed. Violations are in the outcome.
-pub fn run(seed: u64, is_elastic: bool) -> Result<Outcome> {
-    let plan = Plan::draw(&mut rng(seed, u64::from_be_bytes(*b"services")), is_elastic);
-    let script = Script::draw(&mut rng(seed, u64::from_be_bytes(*b"operator")));
+pub fn run(seed: u64, options: Options) -> Result<Outcome> {
+    let plan = Plan::draw(&mut rng(seed, u64::from_be_bytes(*b"services")), options.elastic);
+    let script = Script::draw(&mut rng(seed, u64::from_be_bytes(*b"operator")), options.regions);
     let layout = script.layout;
     let disks = tempfile::tempdir()?;
     let mut world = World::new(seed, layout, Tuning::default(), || Services::new(&plan, disks))?;
@@ -67,6 +88,9 @@ pub fn run(seed: u64, is_elastic: bool) -> Result<Outcome> {
         world.interrupt_service()?;
         world.deploy_service()?;
         drill = world.sicken_leader()?;
+        if options.regions {
+            operator::automatic::drill(&mut world, seed)?;
+        }
         world.begin_faults(&plan)?;
         script.play(&mut world)?;
         world.end_faults(&plan)?;
@@ -85,6 +109,7 @@ pub fn run(seed: u64, is_elastic: bool) -> Result<Outcome> {
     } = &world.workload;
     let model = verdicts::check(&mut rng(seed, u64::from_be_bytes(*b"verdicts")))?;
     findings.push(("dead-without-lease", model));
+    findings.push(("one-active", world.observer.one_active.clone()));
     findings.push(("sick-leader", drill));
     findings.push(("progress", progress));
     let new_tokens = evidence.new_tokens() - world.workload.schedule.tokens_before;
@@ -104,10 +129,10 @@ pub fn run(seed: u64, is_elastic: bool) -> Result<Outcome> {
         format!("operator: {script}"),
         format!("{requests} requests served, {new_tokens} new tokens, {waits} stops that waited for a request"),
     ];
-    let reads = is_elastic.then(|| format!("{reads} reads served by a reader"));
+    let reads = options.elastic.then(|| format!("{reads} reads served by a reader"));
     Ok(Outcome {
         seed,
-        command: command(is_elastic).to_owned(),
+        command: options.command(),
         findings,
         fired: world.fired.clone(),
         shortfalls: shortfalls(&counts),

@@ -3,6 +3,7 @@
 //! The faults of members and nodes go on meanwhile. Every action returns what it took, so all shards can be served in
 //! the end. An action counts as fired only if it had its effect.
 
+pub mod automatic;
 mod calls;
 mod disasters;
 mod routine;
@@ -17,7 +18,7 @@ use rand::{
 };
 
 use self::{
-    Action::{Disable, Drain, EmergencyFailover, PlannedFailover, Recover, Recreate, Restore},
+    Action::{AutomaticFailover, Disable, Drain, EmergencyFailover, PlannedFailover, Recover, Recreate, Restore},
     disasters::Backups,
 };
 use super::{World, faults::Fault, keys::Key};
@@ -39,6 +40,7 @@ enum Action {
     Recover,
     PlannedFailover,
     EmergencyFailover,
+    AutomaticFailover,
 }
 
 impl Action {
@@ -46,7 +48,7 @@ impl Action {
         match self {
             Drain | Disable | Recreate => FaultClass::HandOver,
             PlannedFailover => FaultClass::ControlPlane,
-            Restore | Recover | EmergencyFailover => FaultClass::Rollback,
+            Restore | Recover | EmergencyFailover | AutomaticFailover => FaultClass::Rollback,
         }
     }
 
@@ -59,6 +61,7 @@ impl Action {
             Recover => "recover",
             PlannedFailover => "planned-failover",
             EmergencyFailover => "emergency-failover",
+            AutomaticFailover => "automatic-failover",
         }
     }
 }
@@ -80,8 +83,12 @@ pub(super) struct Script {
 }
 
 impl Script {
-    pub fn draw(rng: &mut StdRng) -> Self {
+    pub fn draw(rng: &mut StdRng, has_regions: bool) -> Self {
         let (layout, disasters): (_, &[&[Action]]) = match rng.random_range(0..10) {
+            roll if has_regions => (
+                [[3, 1, 0], [3, 3, 0], [3, 1, 1]][roll as usize % 3],
+                &[&[AutomaticFailover], &[Recover], &[Restore]],
+            ),
             0..4 => ([3, 0, 0], &[&[]]),
             4..6 => ([3, 0, 0], &[&[Restore], &[Restore, Restore], &[Restore, Restore]]),
             6..8 => ([3, 0, 0], &[&[Recover], &[Recover], &[Recover, Restore]]),
@@ -149,6 +156,7 @@ impl Step {
             Recover => disasters::recover(world, self),
             PlannedFailover => disasters::hand_over(world, self),
             EmergencyFailover => disasters::take_over(world, self),
+            AutomaticFailover => automatic::lose_region(world, |world| self.prepare(world).map(drop)).map(|()| true),
         }
     }
 

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use api_client::{CallOptions, Method};
+use api_client::{CallOptions, Method, methods};
+use proto::v1;
 use rand::Rng;
 use statemachine::{
     MeshState,
@@ -45,6 +46,16 @@ pub(super) fn submit<M: Method>(world: &mut World, request: &M::Request) -> Resu
         }
         world.advance(RETRY_PAUSE)?;
     }
+}
+
+/// Changes a setting.
+pub(super) fn set(world: &mut World, name: &str, value: &str) -> Result {
+    let request = v1::PatchConfigRequest {
+        settings: [(name.to_owned(), value.to_owned().into())].into_iter().collect(),
+        ..Default::default()
+    };
+    submit::<methods::PatchConfig>(world, &request)??;
+    Ok(())
 }
 
 /// Sends a request until the mesh accepts it. A refusal has to be temporary, such as that for a moving shard.

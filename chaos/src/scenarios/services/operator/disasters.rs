@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use api_client::{CallOptions, methods};
 use node::offline::new_history::LostHistory;
-use proto::v1;
+use proto::v1::{
+    self,
+    cluster::{Fencing, State},
+};
 use raft::Handle;
 use rand::{Rng, seq::IndexedRandom};
 use statemachine::{Epoch, Role, presence::Terms};
@@ -44,6 +47,11 @@ pub(super) struct Backups {
 
 impl Backups {
     pub fn take(&mut self, world: &mut World) -> Result {
+        self.files.push(Self::download(world)?);
+        Ok(())
+    }
+
+    pub fn download(world: &mut World) -> Result<(Duration, Backup)> {
         let end = clock::now() + EFFECT_TIMEOUT;
         let (began, bytes) = loop {
             let began = clock::now();
@@ -65,15 +73,14 @@ impl Backups {
         let position = backup.verified.contents.header.position;
         world.log_line(format!("the operator has a backup at {position}"));
         world.count_fault("backup", true);
-        self.files.push((began, backup));
-        Ok(())
+        Ok((began, backup))
     }
 
-    /// Destroys the cluster and restores a backup, most often the oldest. Returns true if the new cluster takes over.
+    /// Loses all servers and restores a backup, most often the oldest. Returns true if the new cluster takes over.
     pub fn restore(&mut self, world: &mut World, step: Step) -> Result<bool> {
         step.prepare(world)?;
         world.calm_nodes()?;
-        world.lose_region(East);
+        world.power_off(&world.layout.servers());
         world.advance_up_to(3)?;
         let any = world.rng.random_range(0..self.files.len());
         let index = pick(&mut world.rng, &[0, any]);
@@ -91,7 +98,14 @@ impl Backups {
                 world.count_fault(label, true);
             }
         }
-        wait_for_leader(world, epoch)?;
+        let (epoch, lost) = activate(world, epoch, lost, Fencing::Manual)?;
+        if world.layout.regions().len() > 1 {
+            for (id, state) in [(cluster, State::Unspecified), (East.name(), State::Maintenance)] {
+                world.describe_cluster(id, East, state)?;
+            }
+            world.power_on(&world.layout.servers())?;
+            calm_and_catch_up(world)?;
+        }
         resume_service(world, epoch, lost)?;
         Ok(mesh(world)?.active_cluster().is_some_and(|id| id.as_str() == cluster))
     }
@@ -123,7 +137,7 @@ pub(super) fn recover(world: &mut World, step: Step) -> Result<bool> {
     let (head, lost) = (mesh(world)?.clone(), lost_history(world));
     let epoch = world.force_single(survivor, lost)?;
     world.record_rollback(cut_at.unwrap_or_else(clock::now));
-    wait_for_leader(world, epoch)?;
+    let (epoch, lost) = activate(world, epoch, lost, Fencing::Unspecified)?;
     if mesh(world)?.chain_at(head.position().revision) != Some(head.chain()) {
         world.count_fault("recover-with-loss", true);
     }
@@ -133,7 +147,7 @@ pub(super) fn recover(world: &mut World, step: Step) -> Result<bool> {
 }
 
 /// Sends up to `count_max` random moves to one node, and does not wait for the responses.
-fn send_moves(world: &mut World, node: Host, count_max: usize) -> Result {
+pub(super) fn send_moves(world: &mut World, node: Host, count_max: usize) -> Result {
     let client = world.client(Host::Operator, Host::Operator.uri(), world.observer.active())?;
     let state = mesh(world)?.clone();
     let mut moves = Vec::new();
@@ -226,7 +240,7 @@ pub(super) fn take_over(world: &mut World, step: Step) -> Result<bool> {
     Ok(is_promoted)
 }
 
-fn mend(world: &World, some: &[Host], others: &[Host]) {
+pub(super) fn mend(world: &World, some: &[Host], others: &[Host]) {
     for one in some {
         let links = others.iter().flat_map(|other| [(*one, *other), (*other, *one)]);
         links.for_each(|link| world.network.mend(link));
@@ -241,7 +255,7 @@ fn passive(world: &World) -> Result<Region> {
 }
 
 /// Ends the faults of the nodes, and waits until they all have the effects of the operator's earlier actions.
-fn calm_and_catch_up(world: &mut World) -> Result {
+pub(super) fn calm_and_catch_up(world: &mut World) -> Result {
     world.calm_nodes()?;
     let (position, active) = (mesh(world)?.position(), world.observer.active());
     let has_caught_up = |handle: &Handle| {
@@ -265,14 +279,27 @@ fn lost_history(world: &mut World) -> LostHistory {
     }
 }
 
-fn wait_for_leader(world: &mut World, epoch: Epoch) -> Result {
+/// Waits for east's leader. Among several regions it starts fenced, and its promotion decides the epoch and the pause.
+fn activate(world: &mut World, epoch: Epoch, lost: LostHistory, fencing: Fencing) -> Result<(Epoch, LostHistory)> {
     world.run_until(PHASE_TIMEOUT, "a leader in the new epoch", |world| {
         world.leader(East).is_ok() && mesh(world).is_ok_and(|mesh| mesh.epoch() == epoch)
-    })
+    })?;
+    if world.layout.regions().len() == 1 {
+        return Ok((epoch, lost));
+    }
+    let id = world.machine_at(world.leader(East)?.0)?.cluster.to_owned();
+    let request = v1::PromoteClusterRequest {
+        confirm: id.clone(),
+        id,
+        fencing: fencing.into(),
+        ..promote_request(East, Promotion::Lossy)
+    };
+    insist::<methods::PromoteCluster>(world, &request)?;
+    Ok((mesh(world)?.epoch(), LostHistory::default()))
 }
 
 /// Lets the faults of the nodes go on, and waits until a member serves a shard in a new epoch.
-fn resume_service(world: &mut World, epoch: Epoch, lost: LostHistory) -> Result {
+pub(super) fn resume_service(world: &mut World, epoch: Epoch, lost: LostHistory) -> Result {
     world.workload.spares_nodes = false;
     let lease_ms = lost.longest_lease_ms.unwrap_or_else(Terms::lease_max_ms);
     let pause = Duration::from_millis(Terms::default().expiry_ms(lease_ms));

@@ -44,12 +44,7 @@ pub(super) fn move_away(world: &mut World, from: usize, key: &Key) -> Result<usi
 
 pub(super) fn set_lease(world: &mut World, label: &str, lease: Duration) -> Result {
     world.workload.lease_max = world.workload.lease_max.max(lease);
-    let value = format!("{}s", lease.as_secs());
-    let request = v1::PatchConfigRequest {
-        settings: [("presence.lease".to_owned(), value.into())].into_iter().collect(),
-        ..Default::default()
-    };
-    submit::<methods::PatchConfig>(world, &request)??;
+    calls::set(world, "presence.lease", &format!("{}s", lease.as_secs()))?;
     let has_changed = calls::lease(world)? == lease;
     world.count_fault(label, has_changed);
     Ok(())
