@@ -112,6 +112,8 @@ impl<'a> Facts<'a> {
                 },
             }
         });
+        let is_silent = doubts.iter().any(|one| one.cause == Cause::OwnerSilent);
+        let known = known.filter(|one| !is_silent || (one.state, one.cause) != (State::Uncertain, Cause::Starting));
         known.or(doubts.into_iter().next())
     }
 

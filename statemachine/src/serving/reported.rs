@@ -7,7 +7,7 @@ use statemachine_rules::is_planted;
 use super::{merge::TOLERANCE_MS, observer::Input, tracks::Evidence, traffic::Meters, unwatched::Unwatched};
 use crate::{
     NamespaceId, PeerId, Revision,
-    presence::{Condition, FAILURE_CHARS_MAX, HeartbeatState, Obstacle, ObstacleKind, ShardCall},
+    presence::{Condition, FAILURE_CHARS_MAX, HeartbeatState, Obstacle, ObstacleKind, ShardCall, Terms},
     record::{Cause, Health, MoveStep, Namespace, Observation, Ownership, Peer, Shard, ShardId},
 };
 
@@ -313,6 +313,9 @@ impl<'a> Reader<'a> {
         if obstacle.kind == ObstacleKind::NoLease && namespace.ownership == Ownership::Affinity {
             return self.add_unstarted(namespace, entry);
         }
+        if entry.cause == Cause::ControlPlaneDown {
+            self.doubt_last_changes(namespace, &entry);
+        }
         let mut parts = BTreeMap::from_iter(obstacle.shards.is_empty().then(|| (entry.since_ms, Vec::new())));
         for shard in obstacle
             .shards
@@ -348,6 +351,39 @@ impl<'a> Reader<'a> {
                 ..entry.clone()
             };
             self.entries.entry(namespace.id.clone()).or_default().push(part);
+        }
+    }
+
+    /// A peer may not have learnt of the shards that it got just before the control plane went down.
+    fn doubt_last_changes(&mut self, namespace: &Namespace, lost: &Observation) {
+        let mesh = self.input.mesh;
+        let Some(owner) = lost.owner.as_ref().and_then(|id| mesh.peer(id)) else {
+            return;
+        };
+        let lease_ms = Terms::of(mesh.settings())
+            .with_lease(owner.recovery().lease_ms)
+            .lease_ms;
+        let last = lost.since_ms.saturating_sub(lease_ms + REPORTED_AFTER_MS)..lost.since_ms;
+        let mut doubt = Observation {
+            owner: lost.owner.clone(),
+            until_ms: Some(last.end),
+            is_certain: false,
+            ..Observation::new(Cause::Starting, last.end)
+        };
+        for shard in mesh.owned_after(&owner.id, None) {
+            if shard.id.namespace == namespace.id
+                && shard.moving.is_none()
+                && last.contains(&shard.meta.changed_wall_ms)
+            {
+                doubt.since_ms = doubt.since_ms.min(shard.meta.changed_wall_ms);
+                doubt
+                    .keys
+                    .extend(mesh.range_of(shard).map(|range| (range.first, range.last)));
+            }
+        }
+        if !doubt.keys.is_empty() {
+            join_ranges(&mut doubt.keys);
+            self.entries.entry(namespace.id.clone()).or_default().push(doubt);
         }
     }
 

@@ -121,7 +121,7 @@ fn crash_loop_that_ended_before_the_leader_was_lost_hides_no_later_cause() {
     }];
     leader.wait(1_000);
     let replayed = [5_000, 20_000].map(|after_ms| leader.replay(0, lost_ms + after_ms));
-    assert_eq!(replayed, [None, Some(Cause::ControlPlaneDown)]);
+    assert_eq!(replayed, [Some(Cause::Starting), Some(Cause::ControlPlaneDown)]);
 }
 
 #[test]
@@ -269,6 +269,25 @@ fn pause_of_leases_spares_an_owner_with_a_keeping_lease() {
     leader.wait(20_000);
     let states = [0, 1, 2].map(|peer| leader.sees(leader.shard_of(peer)).map(|(state, ..)| state));
     assert_eq!(states, [None, Some(Uncertain), Some(Unserved)]);
+}
+
+#[test]
+fn shard_that_changed_just_before_an_outage_of_the_control_plane_is_doubted() {
+    let mut leader = service(2);
+    leader.crash(0);
+    leader.restart(0);
+    let lost_ms = leader.wall_ms();
+    leader.world.now_ms += 30_000;
+    leader.elect();
+    for peer in [0, 1] {
+        leader.report(peer).obstacles = vec![Obstacle {
+            age_ms: 20_000,
+            ..obstacle(ObstacleKind::NoLease)
+        }];
+    }
+    leader.wait(1_000);
+    let replayed = [0, 1].map(|peer| leader.replay(leader.shard_of(peer), lost_ms + 5_000));
+    assert_eq!(replayed, [Some(Cause::Starting), None]);
 }
 
 #[test]
