@@ -150,7 +150,12 @@ impl Failover {
     fn due_reason(&self) -> Option<String> {
         let view = self.ctx.raft.view();
         let state = view.state();
-        let wait = wait_of(state) + TURN * self.check_candidate(state).ok()?;
+        let Ok(turn) = self.check_candidate(state) else {
+            // The obstacle may end because the active cluster returns, and then its renewals need time to arrive.
+            self.watch.lock().silences.restart();
+            return None;
+        };
+        let wait = wait_of(state) + TURN * turn;
         let (watch, active) = (self.watch.lock(), state.mesh.active_cluster()?);
         let is_silent = |voter: &Voter| !watch.errors.contains_key(voter) && watch.silences.counted(voter) >= wait;
         let is_due = has_majority(&voter_config(state).current, is_silent)

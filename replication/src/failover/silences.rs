@@ -44,6 +44,10 @@ impl Silences {
         );
     }
 
+    pub fn restart(&mut self) {
+        self.0.values_mut().for_each(|reply| reply.counted = Duration::ZERO);
+    }
+
     pub fn hearing(&self, voter: &Voter) -> Option<&Hearing> {
         self.0.get(voter).map(|reply| &reply.hearing)
     }

@@ -152,7 +152,7 @@ async fn promotion_of_a_restored_cluster_waits_for_the_longest_possible_lease() 
     world.isolate("a");
     world.isolate("b");
     let notes = world.take_over("r", overriding()).await.unwrap().preview.notes;
-    assert!(notes.iter().any(|note| note.contains("no lease for 67 s")), "{notes:?}");
+    assert!(notes.iter().any(|note| note.contains("no shard for 67 s")), "{notes:?}");
     let timeline = world.state("r").mesh.position().timeline;
     assert_eq!(timeline.lost_lease_ms(), Some(60_000));
 }

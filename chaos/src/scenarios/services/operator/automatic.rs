@@ -1,4 +1,4 @@
-//! Automatic failover: the faults that must not cause one, and the loss of a region with nobody at the keyboard.
+//! Automatic failover: the faults that must not cause one, and the loss of a region without an operator.
 
 use std::{sync::atomic::Ordering, time::Duration};
 
@@ -168,7 +168,11 @@ fn leave_passive_behind(world: &mut World) -> Result {
         world.advance(SECOND)?;
     }
     world.advance(2 * SECOND)?;
-    lose_active(world)
+    lose_active(world)?;
+    // West catches up from a node that cannot renew the lease alone.
+    world.network.heal();
+    world.power_on(&[Host::Node(East, 1)])?;
+    world.advance(4 * SECOND)
 }
 
 fn restore_passive(world: &mut World) -> Result {
@@ -179,32 +183,40 @@ fn restore_passive(world: &mut World) -> Result {
     Ok(())
 }
 
-/// Moves shards in the history that will be lost. Their new owner meets `fault`, and all other keys must stay served.
+/// Moves a shard in the history that will be lost. Its new owner meets `fault`, and all other keys must stay served.
 fn lose_region_in_calm(world: &mut World, fault: Option<Fault>) -> Result {
-    let (giver, began) = (0, clock::now());
-    let mut takers = Vec::new();
+    let (began, mut victim) = (clock::now(), None);
     lose_region(world, |world| {
-        let mut keys = world.workload.evidence.keys.clone();
-        keys.retain(|key| key.namespace == key.service);
-        for key in &keys {
-            if takers.len() < 2 && world.workload.members[giver].serves(key) {
-                takers.push(move_away(world, giver, key)?);
-            }
-        }
-        takers.retain(|taker| fault.is_some() && *taker != giver);
-        std::iter::zip(&takers, fault.iter().cycle())
-            .try_for_each(|(taker, fault)| world.inject(*fault, *taker, 90 * SECOND))
+        let taker = move_between_long_leases(world)?;
+        victim = fault.map(|_| taker);
+        fault.map_or(Ok(()), |fault| world.inject(fault, taker, 90 * SECOND))
     })?;
     world.advance(5 * SECOND)?;
     world.wait_until_all_served()?;
     world.record_fault("lost-region", FaultClass::Rollback, None, began..clock::now());
-    check_kept(world, began, &takers)
+    check_kept(world, began, victim)
+}
+
+/// Returns the new owner. Both peers' leases outlast the failover, so both could serve the shard afterwards.
+fn move_between_long_leases(world: &mut World) -> Result<usize> {
+    let (members, keys) = (&world.workload.members, &world.workload.evidence.keys);
+    let keys = keys.iter().filter(|key| *key.namespace == members[0].service);
+    let owned = keys.filter_map(|key| Some((members.iter().position(|one| one.serves(key))?, key.clone())));
+    let (giver, key) = owned
+        .min_by_key(|(slot, _)| asks_for_short_lease(*slot))
+        .ok_or("no key is served")?;
+    let (mut owner, end) = (giver, clock::now() + PHASE_TIMEOUT);
+    while owner == giver || asks_for_short_lease(owner) {
+        ensure(clock::now() < end, "a shard does not move")?;
+        owner = move_away(world, owner, &key)?;
+    }
+    Ok(owner)
 }
 
 /// Checks that each key that was not moved has stayed with its process, without a gap, until the token of the new epoch.
-fn check_kept(world: &mut World, since: Duration, victims: &[usize]) -> Result {
+fn check_kept(world: &mut World, since: Duration, victim: Option<usize>) -> Result {
     let (services, epoch, mut kept) = (&world.workload, mesh(world)?.epoch().0, 0);
-    let healthy = (0..services.members.len()).filter(|slot| !asks_for_short_lease(*slot) && !victims.contains(slot));
+    let healthy = (0..services.members.len()).filter(|slot| !asks_for_short_lease(*slot) && victim != Some(*slot));
     let healthy = Vec::from_iter(healthy.map(|slot| &services.members[slot].name));
     let first = services
         .evidence
@@ -232,7 +244,7 @@ fn check_kept(world: &mut World, since: Duration, victims: &[usize]) -> Result {
 
 /// Powers off or cuts off the active cluster, and lets it return after another has taken over.
 ///
-/// With two regions, their link fails before `prepare`, so that its writes are lost.
+/// A link fails before `prepare`, whose writes are therefore lost, unless a third region has them.
 pub(super) fn lose_region(world: &mut World, prepare: impl FnOnce(&mut World) -> Result) -> Result {
     arm(world)?;
     // The cut may last long, and the operator keeps moving shards.
