@@ -166,7 +166,9 @@ fn second_region_of_a_new_or_a_running_mesh_takes_over_by_itself() {
             let wrong = format!("meshkit-node setup {existing} --ca ca.crt --ca-key ca.key");
             site.assert_refused(&wrong, &["CA of the running mesh"]);
             let ca = "meshkit-setup/operator/ca";
-            let printed = setup(&format!("{existing} --ca {ca}.crt --ca-key {ca}.key"));
+            let printed = site.run(&format!(
+                "meshkit-node setup {existing} --ca {ca}.crt --ca-key {ca}.key"
+            ));
             processes.extend(site.follow_on(&more, &printed.replace("     mesh", &format!("     {mesh}")), "west"));
             processes
         } else {
@@ -269,7 +271,7 @@ fn bad_input_is_refused_with_cause_and_cure_and_leaves_nothing() {
         ("a b ../c", "neither", "hyphens"),
         ("a b ''", "neither", "hyphens"),
         ("a b c --mesh Prod", "not a valid mesh id", "a-z"),
-        ("a b c --passive w=d,e,f", "required", "--witness"),
+        ("a b c --passive w=d,e,f", "without a witness", "--witness"),
         ("a b c --passive d,e,f --witness g", "no cluster", "CLUSTER=HOST"),
         ("a b c --passive main=d,e,f --witness g", "is taken", "its own"),
         ("a b c --passive w=d,e,f --witness a", "twice", "its own host"),

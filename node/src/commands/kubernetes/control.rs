@@ -158,7 +158,7 @@ impl Controller {
                 .any(|one| one["id"] == id)
         };
         let ids = std::iter::once(&self.settings.cluster).chain(&regions.passives);
-        self.apply(&regions_file::text(&regions.witness, ids, is_described))
+        self.apply(&regions_file::text(Some(&regions.witness), ids, is_described))
             .await
     }
 

@@ -67,7 +67,7 @@ pub fn write(root: &Path, options: &Options, plan: &Plan, own_ca: Option<Authori
                 cluster: cluster.id.clone(),
                 node,
             };
-            let config = configuration(options, plan, cluster, (node, host), &access.auth);
+            let config = configuration(plan, cluster, (node, host), &access.auth);
             let folder = write_host(host, "node", identity, &config, UNIT)?;
             for (name, content, secrecy) in &access.files {
                 files::write(&folder.join(name), content, *secrecy, false)?;
@@ -76,12 +76,7 @@ pub fn write(root: &Path, options: &Options, plan: &Plan, own_ca: Option<Authori
     }
     if let Some(host) = &plan.witness {
         let tls = tls_files(Path::new(""), "witness");
-        let config = print::witness(
-            mesh,
-            &host.listen(options.api_port).to_string(),
-            Path::new(DATA_DIR),
-            &tls,
-        );
+        let config = print::witness(mesh, &host.listen(plan.api_port).to_string(), Path::new(DATA_DIR), &tls);
         write_host(
             host,
             "witness",
@@ -89,8 +84,11 @@ pub fn write(root: &Path, options: &Options, plan: &Plan, own_ca: Option<Authori
             &config,
             WITNESS_UNIT,
         )?;
+    }
+    if plan.clusters.len() > 1 {
         let ids = plan.clusters.iter().map(|cluster| &cluster.id);
-        let regions = regions_file::text(&host.with_port(options.api_port), ids, |id| id == plan.clusters[0].id);
+        let witness = plan.witness.as_ref().map(|host| host.with_port(plan.api_port));
+        let regions = regions_file::text(witness.as_deref(), ids, |id| id == plan.clusters[0].id);
         write_public(&operator, "regions.yaml", &regions)?;
     }
     Ok(expiry_s)
@@ -133,11 +131,11 @@ fn read_existing(file: &Path) -> Result<Vec<u8>, Failure> {
 }
 
 /// Returns a node's `node.toml`. Its files are beside it, so it is valid in the folder and in `/etc/meshkit`.
-fn configuration(options: &Options, plan: &Plan, cluster: &Cluster, (node, host): (u64, &Host), auth: &Auth) -> String {
+fn configuration(plan: &Plan, cluster: &Cluster, (node, host): (u64, &Host), auth: &Auth) -> String {
     let members = (1..).zip(&cluster.hosts).map(|(id, host)| Member {
         id,
-        raft: host.with_port(options.raft_port),
-        api: host.with_port(options.api_port),
+        raft: host.with_port(plan.raft_port),
+        api: host.with_port(plan.api_port),
     });
     let mut config = Config::default();
     config.node.id = node;
@@ -145,8 +143,8 @@ fn configuration(options: &Options, plan: &Plan, cluster: &Cluster, (node, host)
     config.mesh.id.clone_from(&plan.mesh);
     config.mesh.cluster.clone_from(&cluster.id);
     config.mesh.members = Tables(members.collect());
-    config.api.listen = host.listen(options.api_port);
-    config.raft.listen = host.listen(options.raft_port);
+    config.api.listen = host.listen(plan.api_port);
+    config.raft.listen = host.listen(plan.raft_port);
     config.tls = tls_files(Path::new(""), "node");
     config.auth.clone_from(auth);
     if cluster.id == plan.clusters[0].id {

@@ -37,9 +37,9 @@ pub struct Options {
     #[arg(value_name = "HOST", required_unless_present = "existing")]
     hosts: Vec<String>,
     /// A further region: its cluster's id, and its three or five hosts. Several take over in the order given.
-    #[arg(long, value_name = "CLUSTER=HOST,HOST,HOST", requires = "witness")]
+    #[arg(long, value_name = "CLUSTER=HOST,HOST,HOST")]
     passive: Vec<String>,
-    /// The host of the witness, at a site without a cluster. It listens on the API port.
+    /// The host of the witness, at a site without a cluster. It listens on the API port. Leave it out if the mesh has one.
     #[arg(long, value_name = "HOST", requires = "passive")]
     witness: Option<String>,
     /// Add the regions to a running mesh. Give a node.toml of its active cluster; the files that it names are copied.
@@ -64,12 +64,12 @@ pub struct Options {
     /// Days until the nodes' certificates expire; never later than the CA.
     #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=36_500))]
     days: u32,
-    /// The port for clients, TCP and UDP.
-    #[arg(long, value_name = "PORT", default_value_t = 7401, value_parser = clap::value_parser!(u16).range(1024..))]
-    api_port: u16,
-    /// The port for consensus between the nodes, TCP.
-    #[arg(long, value_name = "PORT", default_value_t = 7501, value_parser = clap::value_parser!(u16).range(1024..))]
-    raft_port: u16,
+    /// The port for clients, TCP and UDP [default: 7401, or that of --existing].
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1024..))]
+    api_port: Option<u16>,
+    /// The port for consensus between the nodes, TCP [default: 7501, or that of --existing].
+    #[arg(long, value_name = "PORT", value_parser = clap::value_parser!(u16).range(1024..))]
+    raft_port: Option<u16>,
 }
 
 /// Writes the folder, and prints the remaining steps.
@@ -78,7 +78,7 @@ pub struct Options {
 /// An argument is invalid, the folder exists, or a file cannot be written. Nothing is left behind.
 pub fn run(options: &Options) -> Result<(), Failure> {
     let plan = Plan::new(options)?;
-    if options.api_port == options.raft_port {
+    if plan.api_port == plan.raft_port {
         let why = "cannot use one port for the API and for consensus: change --api-port or --raft-port";
         return Err(Failure::new(Exit::Config, why));
     }

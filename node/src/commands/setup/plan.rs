@@ -23,6 +23,8 @@ pub struct Plan {
     /// The active cluster comes first.
     pub clusters: Vec<Cluster>,
     pub witness: Option<Host>,
+    pub api_port: u16,
+    pub raft_port: u16,
     /// The configuration of a node, if the mesh runs already.
     pub existing: Option<Config>,
 }
@@ -51,17 +53,22 @@ impl Plan {
             .map_or(&options.mesh, |config| &config.mesh.id)
             .clone();
         validate_id("mesh", &mesh)?;
+        let (api, raft) = existing.as_ref().map_or((7401, 7501), |config| {
+            (config.api.listen.port(), config.raft.listen.port())
+        });
+        let (api_port, raft_port) = (options.api_port.unwrap_or(api), options.raft_port.unwrap_or(raft));
+        if existing.is_none() && options.witness.is_none() && !options.passive.is_empty() {
+            return Err(invalid(
+                "cannot set up regions without a witness, which breaks their ties. Name its host with --witness",
+            ));
+        }
         let mut clusters = vec![match &existing {
             Some(Config { mesh, .. }) => Cluster {
                 id: mesh.cluster.clone(),
                 hosts: Vec::new(),
                 addresses: mesh.members.0.iter().map(|member| member.api.clone()).collect(),
             },
-            None => Cluster::new(
-                &options.cluster,
-                options.hosts.iter().map(String::as_str),
-                options.api_port,
-            )?,
+            None => Cluster::new(&options.cluster, options.hosts.iter().map(String::as_str), api_port)?,
         }];
         for text in &options.passive {
             let refuse = |why: &str| invalid(format!("cannot use --passive {text:?}: {why}"));
@@ -75,7 +82,7 @@ impl Plan {
                 return Err(refuse(&format!("a mesh has at most {} clusters", clusters.len())));
             }
             let hosts = hosts.split([',', ' ']).filter(|host| !host.is_empty());
-            clusters.push(Cluster::new(id, hosts, options.api_port)?);
+            clusters.push(Cluster::new(id, hosts, api_port)?);
         }
         let witness = options
             .witness
@@ -92,6 +99,8 @@ impl Plan {
             mesh,
             clusters,
             witness,
+            api_port,
+            raft_port,
             existing,
         })
     }

@@ -12,9 +12,9 @@ use crate::commands::printing::shell_word;
 
 /// Returns the steps for the folder `out`. The nodes' certificates expire at `expiry_s`.
 pub fn text(out: &Path, options: &Options, plan: &Plan, expiry_s: u64) -> String {
-    let Options {
+    let Plan {
         api_port, raft_port, ..
-    } = options;
+    } = plan;
     let nodes = plan.clusters.iter().flat_map(|cluster| (1..).zip(&cluster.hosts));
     let hosts = nodes.chain(plan.witness.iter().map(|host| (0, host)));
     let installs = Vec::from_iter(hosts.map(|(node, host)| install_command(host, node == 1))).join("\n     ");
@@ -24,10 +24,10 @@ pub fn text(out: &Path, options: &Options, plan: &Plan, expiry_s: u64) -> String
         Some(_) => String::new(),
         None => format!("export MESH_CONTEXT={}\n     ", file("context.toml")),
     };
-    let check = match plan.witness {
-        None => format!("Check the mesh.\n\n     {context}mesh status"),
-        Some(_) => format!(
-            "Connect the regions, as an administrator. They are ready when the status shows lease fencing.\n\n     \
+    let check = match plan.clusters.len() {
+        1 => format!("Check the mesh.\n\n     {context}mesh status"),
+        _ => format!(
+            "Connect the regions, as an administrator. They are ready when the status says that they can take over.\n\n     \
              {context}mesh apply -f {} --keep-omitted --reason 'connect the regions' --yes\n     \
              mesh replication status\n\n   \
              For a failover without an operator, run `mesh config set replication.auto_failover=30s`.",
