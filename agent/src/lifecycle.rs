@@ -6,7 +6,7 @@ use std::{
     net::{SocketAddr, UdpSocket},
     sync::Arc,
     thread,
-    time::SystemTime,
+    time::{Duration, SystemTime},
 };
 
 use api_client::{
@@ -372,7 +372,17 @@ impl Agent {
         self.admin
             .reporter
             .on_join(member.id(), member.serving(), Arc::clone(&self.custody));
-        tracing::info!(peer = member.id(), service = self.options.service, "joined");
+        let lease_s = match member.serving().lease() {
+            peer::Lease::Held { left } => Some(left.as_secs() + 1),
+            peer::Lease::Pending | peer::Lease::Lost { .. } | peer::Lease::Ended => None,
+        };
+        tracing::info!(peer = member.id(), service = self.options.service, lease_s, "joined");
+        if lease_s.is_some_and(|granted| self.options.lease > Some(Duration::from_secs(granted) + MARGIN)) {
+            tracing::warn!(
+                lease_s,
+                "the mesh grants less than --lease: its setting `presence.lease` is the limit"
+            );
+        }
         Ok(member)
     }
 }

@@ -72,7 +72,7 @@ pub struct AgentOptions {
     pub(crate) settle: Duration,
     #[command(flatten)]
     pub(crate) health: HealthOptions,
-    /// Ask for a shorter lease than the mesh's, so that a frozen machine's shards move sooner
+    /// Ask for this lease, up to the mesh's `presence.lease`. A short one replaces a frozen machine sooner, and a long one outlasts longer outages of the mesh
     #[arg(long, value_name = "DURATION", value_parser = duration, help_heading = "Placement and recovery")]
     pub(crate) lease: Option<Duration>,
     /// After a crash, keep the shards this long for an agent with the same name

@@ -13,8 +13,9 @@ def test_long_lease_outlasts_a_restore_and_its_new_token_restarts_no_service(tmp
         kept, stopped = (Service(mesh, tmp_path / name, stack) for name in ("kept", "stopped"))
         for service in (kept, stopped):
             service.folder.mkdir()
-        owner, entry = kept.pair("--lease", "25s", "--cache", "restart")
+        owner, entry = kept.pair("--lease", "60s", "--cache", "restart")
         short, _ = stopped.pair("--hold", "50ms")
+        assert "grants less than --lease" in owner.log.read_text()
         before, counts = request(entry.port, "/echo/k").json(), [count(entry)]
         mesh.cli("backup", "save", str(tmp_path / "backup"))
         mesh.kill()

@@ -1,4 +1,4 @@
-//! The loss of the active region with nobody at the keyboard, while two services under agents take requests.
+//! The loss of the active region without an operator, while two services under agents take requests.
 
 use std::{
     thread::sleep,
@@ -27,7 +27,7 @@ pub fn measure(options: &Options, report: &mut Report) -> Result<()> {
     let (orders, carts) = (service("orders", "restart")?, service("carts", "none")?);
     let (writers, admin) = (Writers::register(&regions, 4)?, regions.client(0, "admin")?);
     let mut first_write = None;
-    let mut lose_region = || {
+    let mut lose_region = || -> Result<()> {
         wait_until(WAIT_TIMEOUT, "an armed failover, and no move", || {
             let status = call::<methods::GetReplication>(&admin, Default::default());
             let plans = regions.mesh(0, "shards rebalance list --state executing -o name".split(' '));

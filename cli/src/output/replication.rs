@@ -17,8 +17,14 @@ const FRESH_CONTACT_S: i64 = 3;
 /// Lays out a status, without the next command.
 pub fn render(status: &ReplicationStatus, display: DisplayOptions) -> String {
     let role = find(status, &status.answered_by).map_or("unknown", |own| &own.role);
+    // A cluster that was cut off may not know of its successor yet.
+    let doubt = if role == "active" && status.outage.is_some() {
+        " by its own records, but takes no writes"
+    } else {
+        ""
+    };
     let title = format!(
-        "mesh {}, epoch {} · answered by {}, which is {role}",
+        "mesh {}, epoch {} · answered by {}, which is {role}{doubt}",
         status.mesh, status.epoch, status.answered_by
     );
     let mut header = vec!["cluster", "role", "revision", "behind", "can take over"];

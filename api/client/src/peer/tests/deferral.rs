@@ -42,12 +42,18 @@ fn cancelled_move_stops_nothing_and_its_drain_does_not_count_for_the_next() {
 }
 
 #[test]
+fn deferred_shard_outlasts_a_new_epoch_until_its_lease_ends() {
+    let mut core = deferred();
+    assert_eq!(on(&mut core, 3, begun(2)), []);
+    assert!(matches!(on(&mut core, 10, Event::Tick)[..], [Action::Stop { .. }]));
+}
+
+#[test]
 fn deferred_shard_stops_at_once_if_its_lease_or_token_ends() {
     for (second, event) in [
         (10, Event::Tick),
         (3, Event::Refused),
         (3, Event::Leave),
-        (3, begun(2)),
         (3, is(8, shard("b", 2))),
         (3, is(8, moving("a", 2, "b", Step::Stopping, 6))),
         (3, whole(8, Vec::new())),

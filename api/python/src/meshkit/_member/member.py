@@ -47,7 +47,7 @@ class JoinOptions(TypedDict, total=False):
     stop_within: float
     """Seconds that `stop` may spend on the hand-over; 25 by default."""
     lease: float | None
-    """Asks for a shorter lease than the mesh's, in seconds. A process that hangs then loses its shards sooner."""
+    """Asks for this lease in seconds, up to `presence.lease`. With a short one, a hung process is replaced sooner."""
     exit_proof: bool
     """If false, no proof file is written and no sentinel starts. After a crash, the shards then wait for the lease."""
     restart_wait: float

@@ -102,7 +102,7 @@ fn hint(mesh: &MeshState, namespace: &Namespace, cause: Cause) -> String {
     let runbook = match cause {
         Cause::Disabled | Cause::ServiceStopped => return "start the service, or delete its namespace".to_owned(),
         Cause::NoHeartbeats => return "run `mesh presence list`".to_owned(),
-        Cause::LeasesPaused => return "wait: the pause ends by itself".to_owned(),
+        Cause::LeasesPaused => return "wait: the pause ends by itself, after about a minute at most".to_owned(),
         Cause::OwnerUnreachable => return "check that the peer advertises an address that the others reach".to_owned(),
         Cause::NoOwner | Cause::OwnerCrashed | Cause::OwnerLeft | Cause::OwnerSilent => {
             let mut alive = mesh
