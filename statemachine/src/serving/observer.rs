@@ -443,7 +443,9 @@ fn own_entries(input: &Input<'_>, namespace: &Namespace, before: Option<&Observa
     let (mesh, now_ms, service) = (input.mesh, input.now.wall_ms, namespace.service_name());
     let lasting = |owner: Option<_>, cause, is_certain, since_ms| {
         let mut known = before.into_iter().flat_map(|before| before.of_owner(owner));
-        let known = known.find(|entry| (entry.cause, entry.is_certain, entry.until_ms) == (cause, is_certain, None));
+        let known = known.find(|entry| {
+            entry.keys.is_empty() && (entry.cause, entry.is_certain, entry.until_ms) == (cause, is_certain, None)
+        });
         Observation {
             owner: owner.cloned(),
             is_certain,
