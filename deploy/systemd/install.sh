@@ -22,7 +22,7 @@ esac
 [ "$(id -u)" = 0 ] || fail "it needs root. Run it with sudo"
 program=$(command -v meshkit-node) || fail "meshkit-node is not in PATH. Install MeshKit first"
 systemctl daemon-reload || fail "systemd is not running. Run \`meshkit-node ${verb:+$verb }--config $role.toml\`"
-for file in *; do
+for file in "$role.toml" *; do
     [ ! -e "/etc/meshkit/$file" ] || cmp -s "$file" "/etc/meshkit/$file" ||
         fail "/etc/meshkit/$file exists and differs. If no node needs the files in /etc/meshkit, move them away"
 done

@@ -188,7 +188,7 @@ fn second_region_of_a_new_or_a_running_mesh_takes_over_by_itself() {
         ));
         wait_for("replication status", "armed");
         processes.drain(..HOSTS.len());
-        wait_for("status", "AUTO_FAILOVER_USED");
+        wait_for("status -o json", "AUTO_FAILOVER_USED");
         site.run(&format!("{mesh} namespaces create orders --shards 4"));
         wait_for("audit list --actor system:auto-failover", "clusters.promote");
     }

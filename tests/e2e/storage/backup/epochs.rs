@@ -133,6 +133,10 @@ fn member_that_replaced_one_of_the_backup_joins_during_the_pause_and_gets_no_lea
     let [replaced, kept] = members;
     wait(replaced.stop()).unwrap();
     mesh.kill(1).unwrap();
+    wait_until(SOON, "the end of the other member's lease", || {
+        kept.claim(KEY).is_none()
+    })
+    .unwrap();
     restore(&mesh, "mesh.backup", "").ok().unwrap();
     resume(&mut mesh, NODE);
     // The join gives up after 30 s, and the pause lasts 67 s.
