@@ -29,7 +29,11 @@ pub(super) fn submit<M: Method>(world: &mut World, request: &M::Request) -> Resu
     }
     loop {
         let client = world.client(Host::Operator, Host::Operator.uri(), world.observer.active())?;
-        let (request, options) = (request.clone(), CallOptions::default());
+        let (request, mut options) = (request.clone(), CallOptions::default());
+        // Among several regions, a change of members stays in the cluster of the first endpoint, which may be empty.
+        if M::PATH.ends_with("Member") && world.layout.regions().len() > 1 {
+            options.only = Some(world.leader(world.observer.active())?.0.endpoint()?);
+        }
         let call = world
             .clients
             .spawn(async move { client.call::<M>(request, options).await });
