@@ -372,18 +372,28 @@ impl Agent {
         self.admin
             .reporter
             .on_join(member.id(), member.serving(), Arc::clone(&self.custody));
-        let lease_s = match member.serving().lease() {
-            peer::Lease::Held { left } => Some(left.as_secs() + 1),
-            peer::Lease::Pending | peer::Lease::Lost { .. } | peer::Lease::Ended => None,
-        };
-        tracing::info!(peer = member.id(), service = self.options.service, lease_s, "joined");
-        if lease_s.is_some_and(|granted| self.options.lease > Some(Duration::from_secs(granted) + MARGIN)) {
-            tracing::warn!(
-                lease_s,
-                "the mesh grants less than --lease: its setting `presence.lease` is the limit"
-            );
-        }
+        tracing::info!(peer = member.id(), service = self.options.service, "joined");
+        tokio::spawn(log_first_lease(member.serving(), self.options.lease));
         Ok(member)
+    }
+}
+
+/// The mesh may grant less than was asked for. An operator should learn that before an outage.
+async fn log_first_lease(serving: peer::Serving, asked: Option<Duration>) {
+    while serving.lease() == peer::Lease::Pending {
+        sleep(Duration::from_millis(100)).await;
+    }
+    let peer::Lease::Held { left } = serving.lease() else {
+        return;
+    };
+    let lease_s = left.as_secs() + 1;
+    if asked > Some(left + MARGIN) {
+        tracing::warn!(
+            lease_s,
+            "the mesh grants less than --lease: its setting `presence.lease` is the limit"
+        );
+    } else {
+        tracing::info!(lease_s, "lease granted");
     }
 }
 

@@ -15,7 +15,7 @@ def test_long_lease_outlasts_a_restore_and_its_new_token_restarts_no_service(tmp
             service.folder.mkdir()
         owner, entry = kept.pair("--lease", "60s", "--cache", "restart")
         short, _ = stopped.pair("--hold", "50ms")
-        assert "grants less than --lease" in owner.log.read_text()
+        wait_for(lambda: "grants less than --lease" in owner.log.read_text())
         before, counts = request(entry.port, "/echo/k").json(), [count(entry)]
         mesh.cli("backup", "save", str(tmp_path / "backup"))
         mesh.kill()
