@@ -277,6 +277,14 @@ impl Counters {
         record.missing.is_empty()
     }
 
+    /// Returns the times at which clients got a key's new value.
+    pub(super) fn successes_us(&self, key: &str) -> Vec<u64> {
+        let history = self.journal.history.lock();
+        let own = history.updates.iter().filter(|update| update.key == key);
+        own.filter_map(|update| matches!(update.reply, Reply::Value(_)).then_some(update.ended_us))
+            .collect()
+    }
+
     /// Returns the updates that failed. A client that left at once saw no failure.
     pub(super) fn failures(&self) -> Vec<Gap> {
         let history = self.journal.history.lock();
