@@ -216,25 +216,39 @@ impl<'a> Reader<'a> {
     /// Adds a doubt for the shards that a peer's view has lacked for a while. It cannot report on those.
     pub fn read_lag(&mut self, peer: &Peer, heartbeat: &HeartbeatState) {
         let (mesh, heard_ms) = (self.input.mesh, self.input.wall_ms_of(heartbeat.last_ms));
-        let mut doubts = BTreeMap::new();
-        for shard in mesh.owned_after(&peer.id, None).filter(|shard| shard.moving.is_none()) {
-            let changed_ms = shard.meta.changed_wall_ms;
-            if lacks(heartbeat, shard.meta.changed.revision) && heard_ms >= changed_ms + REPORTED_AFTER_MS {
-                let doubt = doubts.entry(&shard.id.namespace).or_insert_with(|| Observation {
-                    owner: Some(peer.id.clone()),
-                    is_certain: false,
-                    ..Observation::new(Cause::Starting, changed_ms)
-                });
-                doubt.since_ms = doubt.since_ms.min(changed_ms);
-                doubt
-                    .keys
-                    .extend(mesh.range_of(shard).map(|range| (range.first, range.last)));
+        for namespace in mesh.owned_namespaces(&peer.id) {
+            self.doubt_starts(&peer.id, namespace, |shard| {
+                let changed_ms = shard.meta.changed_wall_ms;
+                let is_unseen =
+                    lacks(heartbeat, shard.meta.changed.revision) && heard_ms >= changed_ms + REPORTED_AFTER_MS;
+                (is_unseen && shard.moving.is_none()).then_some(changed_ms)
+            });
+        }
+    }
+
+    /// Adds one doubt for all shards of an owner for which `since_ms` returns a time. It begins at the earliest.
+    fn doubt_starts(
+        &mut self,
+        owner: &PeerId,
+        namespace: &Namespace,
+        since_ms: impl Fn(&Shard) -> Option<u64>,
+    ) -> Option<&mut Observation> {
+        let mesh = self.input.mesh;
+        let mut doubt = Observation {
+            owner: Some(owner.clone()),
+            is_certain: false,
+            ..Observation::new(Cause::Starting, u64::MAX)
+        };
+        for shard in mesh.owned_in(owner, &namespace.id) {
+            if let Some(since_ms) = since_ms(shard)
+                && let Some(range) = mesh.range_of(shard)
+            {
+                doubt.since_ms = doubt.since_ms.min(since_ms);
+                doubt.keys.push((range.first, range.last));
             }
         }
-        for (namespace, mut doubt) in doubts {
-            join_ranges(&mut doubt.keys);
-            self.entries.entry(namespace.clone()).or_default().push(doubt);
-        }
+        join_ranges(&mut doubt.keys);
+        (!doubt.keys.is_empty()).then(|| self.entries.entry(namespace.id.clone()).or_default().push_mut(doubt))
     }
 
     /// Adds the observations of peers that have not been heard since the resumption. Returns false if none is left.
@@ -311,7 +325,7 @@ impl<'a> Reader<'a> {
     fn add(&mut self, namespace: &Namespace, obstacle: &Obstacle, entry: Observation) {
         let mesh = self.input.mesh;
         if obstacle.kind == ObstacleKind::NoLease && namespace.ownership == Ownership::Affinity {
-            return self.add_unstarted(namespace, entry);
+            return self.add_unstarted(namespace, &entry);
         }
         if entry.cause == Cause::ControlPlaneDown {
             self.doubt_last_changes(namespace, &entry);
@@ -364,32 +378,17 @@ impl<'a> Reader<'a> {
             .with_lease(owner.recovery().lease_ms)
             .lease_ms;
         let last = lost.since_ms.saturating_sub(lease_ms + REPORTED_AFTER_MS)..lost.since_ms;
-        let mut doubt = Observation {
-            owner: lost.owner.clone(),
-            until_ms: Some(last.end),
-            is_certain: false,
-            ..Observation::new(Cause::Starting, last.end)
+        let since_ms = |shard: &Shard| {
+            Some(shard.meta.changed_wall_ms).filter(|at_ms| shard.moving.is_none() && last.contains(at_ms))
         };
-        for shard in mesh.owned_after(&owner.id, None) {
-            if shard.id.namespace == namespace.id
-                && shard.moving.is_none()
-                && last.contains(&shard.meta.changed_wall_ms)
-            {
-                doubt.since_ms = doubt.since_ms.min(shard.meta.changed_wall_ms);
-                doubt
-                    .keys
-                    .extend(mesh.range_of(shard).map(|range| (range.first, range.last)));
-            }
-        }
-        if !doubt.keys.is_empty() {
-            join_ranges(&mut doubt.keys);
-            self.entries.entry(namespace.id.clone()).or_default().push(doubt);
+        if let Some(doubt) = self.doubt_starts(&owner.id, namespace, since_ms) {
+            doubt.until_ms = Some(last.end);
         }
     }
 
     /// Without a lease, a peer keeps its affinity shards, but cannot start one that it has got since.
-    fn add_unstarted(&mut self, namespace: &Namespace, mut entry: Observation) {
-        let (mesh, Some(owner), None) = (self.input.mesh, entry.owner.clone(), entry.until_ms) else {
+    fn add_unstarted(&mut self, namespace: &Namespace, entry: &Observation) {
+        let (mesh, Some(owner), None) = (self.input.mesh, &entry.owner, entry.until_ms) else {
             return;
         };
         // A rollback may have returned any shard to it.
@@ -398,16 +397,9 @@ impl<'a> Reader<'a> {
             pauses.any(|one| one.until_ms.is_none_or(|until_ms| until_ms >= entry.since_ms))
         });
         let from_ms = if is_rolled_back { 0 } else { entry.since_ms };
-        let owned = mesh.owned_after(&owner, None);
-        let new = owned.filter(|shard| shard.id.namespace == namespace.id && shard.meta.changed_wall_ms >= from_ms);
-        entry.keys = new
-            .filter_map(|shard| mesh.range_of(shard))
-            .map(|range| (range.first, range.last))
-            .collect();
-        join_ranges(&mut entry.keys);
-        (entry.cause, entry.is_certain) = (Cause::Starting, false);
-        if !entry.keys.is_empty() {
-            self.entries.entry(namespace.id.clone()).or_default().push(entry);
+        let since_ms = |shard: &Shard| (shard.meta.changed_wall_ms >= from_ms).then_some(entry.since_ms);
+        if let Some(doubt) = self.doubt_starts(owner, namespace, since_ms) {
+            doubt.note.clone_from(&entry.note);
         }
     }
 

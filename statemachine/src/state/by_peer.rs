@@ -70,6 +70,19 @@ impl ByPeer {
         self.0.get(peer).map(|shards| shards.range(range)).into_iter().flatten()
     }
 
+    /// Returns a peer's shards in one namespace.
+    pub(super) fn within(&self, peer: &PeerId, namespace: &NamespaceId) -> impl Iterator<Item = &ShardId> {
+        let [first, last] = [0, u32::MAX].map(|index| ShardId {
+            namespace: namespace.clone(),
+            index,
+        });
+        self.0
+            .get(peer)
+            .map(|shards| shards.range(first..=last))
+            .into_iter()
+            .flatten()
+    }
+
     /// Returns all shards in order of peer, from the one after `last`. Returns none if `last` has no owner.
     pub(super) fn all_after(&self, last: Option<&Shard>) -> impl Iterator<Item = &ShardId> {
         let rest_of_owner = last.and_then(|shard| Some(self.shards_of(shard.owner.as_ref()?, Some(&shard.id))));

@@ -284,6 +284,11 @@ impl MeshState {
         ids.filter_map(|id| self.namespace(&id))
     }
 
+    /// Returns a peer's shards in one namespace.
+    pub(crate) fn owned_in(&self, peer: &PeerId, namespace: &NamespaceId) -> impl Iterator<Item = &Arc<Shard>> {
+        self.shards.owned.within(peer, namespace).filter_map(|id| self.row(id))
+    }
+
     /// Returns the replicated observations of a namespace.
     #[must_use]
     pub fn observations(&self, id: &NamespaceId) -> Option<&Arc<Observations>> {
