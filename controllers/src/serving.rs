@@ -129,7 +129,8 @@ impl Controller for Serving {
         let pause = spent.saturating_mul(PAUSE_FACTOR).clamp(INTERVAL, PAUSE_MAX + spent);
         (self.next, self.due) = (Instant::now() + pause, Some(node.clock.monotonic() + pause));
         node.propose_all("serving", writes.into_iter().map(Into::into).collect())
-            .await?;
+            .await
+            .inspect_err(|_| self.observer.retry_writes())?;
         Ok(PassOutcome::Idle)
     }
 }

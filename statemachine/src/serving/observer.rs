@@ -139,7 +139,7 @@ impl Observer {
     pub fn observe(&mut self, input: &Input<'_>) -> Live {
         let Input { mesh, now, .. } = *input;
         self.follow_time(input);
-        self.follow_namespaces(mesh);
+        self.follow_namespaces(mesh, now.wall_ms);
         let aged = self.aged_revision(input);
         let resumption = mem::take(&mut self.resumption);
         let mut reader = Reader::new(input, &resumption);
@@ -204,6 +204,13 @@ impl Observer {
             })
         });
         writes.take(WRITES_MAX).collect()
+    }
+
+    /// Makes the writes due again, after the leader could not commit. It may not last until their next turn.
+    pub fn retry_writes(&mut self) {
+        for memory in self.namespaces.values_mut() {
+            (memory.next_write_ms, memory.paced_ms) = (0, 0);
+        }
     }
 
     /// Returns true if the next pass ends a time without observations. Only that one reads [`Input::unsettled_ms`].
@@ -274,7 +281,7 @@ impl Observer {
     }
 
     /// Forgets deleted namespaces, and continues from the stored records of the others.
-    fn follow_namespaces(&mut self, mesh: &MeshState) {
+    fn follow_namespaces(&mut self, mesh: &MeshState, now_ms: u64) {
         let created = |id: &NamespaceId| mesh.namespace(id).map(|one| one.meta.created.revision);
         self.namespaces.retain(|id, memory| created(id) == Some(memory.created));
         self.live.observed.retain(|id, _| self.namespaces.contains_key(id));
@@ -293,7 +300,7 @@ impl Observer {
                 Memory {
                     created: namespace.meta.created.revision,
                     tracks: stored
-                        .map(|stored| Tracks::inherit(stored, alive_ms))
+                        .map(|stored| Tracks::inherit(stored, alive_ms, now_ms))
                         .unwrap_or_default(),
                     ..Memory::default()
                 }

@@ -171,10 +171,11 @@ impl Track {
 }
 
 impl Tracks {
-    /// Continues the outages that an earlier leader has stored.
+    /// Continues the outages that an earlier leader has stored. Their latest causes may be missing, so only their
+    /// owners can end them.
     ///
     /// `alive_ms` returns the time from which a hash has had its live owner.
-    pub fn inherit(stored: &Observations, alive_ms: impl Fn(u64) -> Option<u64>) -> Self {
+    pub fn inherit(stored: &Observations, alive_ms: impl Fn(u64) -> Option<u64>, now_ms: u64) -> Self {
         let track = |start: &OutageStart| {
             let (first, last) = start.keys;
             let running = stored
@@ -191,7 +192,7 @@ impl Tracks {
             let is_on_probation = relapse.is_some() && !is_obstructed;
             let track = Track {
                 served_ms: alive_ms(first).filter(|_| is_on_probation),
-                relapse,
+                relapse: relapse.or_else(|| Some(doubt(now_ms))),
                 ..Track::new(*start)
             };
             (last, track)

@@ -326,3 +326,36 @@ fn stop_of_an_earlier_shard_is_no_outage_of_the_one_that_has_its_number() {
         assert_eq!(leader.sees(0).map(|(_, cause, _)| cause), cause);
     }
 }
+
+#[test]
+fn new_leader_continues_an_outage_whose_latest_cause_was_not_stored() {
+    let mut leader = Leader::new(1, Ownership::Exclusive);
+    leader.report(0).obstacles = vec![obstacle(ObstacleKind::Stalled)];
+    leader.wait(20_000);
+    leader.report(0).obstacles = vec![obstacle(ObstacleKind::Starting)];
+    leader.wait(1_000);
+    leader.peers.clear();
+    leader.elect();
+    leader.wait(1_000);
+    assert_eq!(leader.sees(0), Some((State::Uncertain, Cause::Starting, 22)));
+    leader.report(0);
+    leader.wait(1_000);
+    assert_eq!(leader.sees(0), None);
+}
+
+#[test]
+fn write_that_could_not_be_committed_does_not_wait_for_its_next_turn() {
+    let mut leader = Leader::new(1, Ownership::Exclusive);
+    let unwritten = leader.world.state.clone();
+    leader.report(0).obstacles = vec![obstacle(ObstacleKind::Stalled)];
+    leader.wait(2_000);
+    leader.world.state = unwritten;
+    leader.wait(PASS_MS);
+    assert_eq!((leader.versions.len(), leader.follower_sees(0)), (1, None));
+    leader.observer.retry_writes();
+    leader.wait(PASS_MS);
+    assert_eq!(
+        leader.follower_sees(0),
+        Some((State::Uncertain, Cause::ServiceStalled, 3))
+    );
+}
