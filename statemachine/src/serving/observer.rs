@@ -156,7 +156,7 @@ impl Observer {
             self.meters.read(peer, heartbeat, self.began_ms, now.mesh_time_ms);
             reader.read(peer, heartbeat, self.unwatched.as_ref());
             if peer.health == Health::Alive && lacks(heartbeat, aged) {
-                reader.read_lag(peer, heartbeat);
+                reader.read_lag(peer, heartbeat, self.unwatched.as_ref());
             }
             if !heartbeat.report.obstacles.is_empty() {
                 self.live.obstructed.insert(id.clone(), Arc::clone(heartbeat));

@@ -103,6 +103,7 @@ impl Outage {
                 format!("{peer} has not been heard since the control plane returned")
             }
             Cause::ControlPlaneDown => format!("the control plane was down, so {peer} lost its lease"),
+            Cause::Undelivered => format!("the control plane was down before {peer} confirmed its start"),
             Cause::Unwatched => format!("the control plane was down, and {peer} was not heard afterwards"),
             Cause::LeaseExpired => format!("{peer} could not renew its lease"),
             Cause::StartFailed => "its start failed".to_owned(),

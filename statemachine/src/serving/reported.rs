@@ -214,15 +214,22 @@ impl<'a> Reader<'a> {
     }
 
     /// Adds a doubt for the shards that a peer's view has lacked for a while. It cannot report on those.
-    pub fn read_lag(&mut self, peer: &Peer, heartbeat: &HeartbeatState) {
+    pub fn read_lag(&mut self, peer: &Peer, heartbeat: &HeartbeatState, unwatched: Option<&Unwatched>) {
         let (mesh, heard_ms) = (self.input.mesh, self.input.wall_ms_of(heartbeat.last_ms));
+        let unseen_ms = |shard: &Shard| {
+            let changed_ms = shard.meta.changed_wall_ms;
+            let is_unseen = lacks(heartbeat, shard.meta.changed.revision) && heard_ms >= changed_ms + REPORTED_AFTER_MS;
+            (is_unseen && shard.moving.is_none()).then_some(changed_ms)
+        };
         for namespace in mesh.owned_namespaces(&peer.id) {
-            self.doubt_starts(&peer.id, namespace, |shard| {
-                let changed_ms = shard.meta.changed_wall_ms;
-                let is_unseen =
-                    lacks(heartbeat, shard.meta.changed.revision) && heard_ms >= changed_ms + REPORTED_AFTER_MS;
-                (is_unseen && shard.moving.is_none()).then_some(changed_ms)
-            });
+            self.doubt_starts(&peer.id, namespace, unseen_ms);
+            let Some(down) = unwatched.and_then(Unwatched::long_period) else {
+                continue;
+            };
+            let since_ms = |shard: &Shard| unseen_ms(shard).filter(|at_ms| down.contains(at_ms));
+            if let Some(doubt) = self.doubt_starts(&peer.id, namespace, since_ms) {
+                (doubt.cause, doubt.until_ms) = (Cause::Undelivered, Some(down.end));
+            }
         }
     }
 
@@ -382,7 +389,7 @@ impl<'a> Reader<'a> {
             Some(shard.meta.changed_wall_ms).filter(|at_ms| shard.moving.is_none() && last.contains(at_ms))
         };
         if let Some(doubt) = self.doubt_starts(&owner.id, namespace, since_ms) {
-            doubt.until_ms = Some(last.end);
+            (doubt.cause, doubt.until_ms) = (Cause::Undelivered, Some(last.end));
         }
     }
 

@@ -1,6 +1,9 @@
 //! Doubts about a time without a leader. Only an owner knows if it served then, and it may not live to report that.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    ops::Range,
+};
 
 use super::observer::Input;
 use crate::{
@@ -77,6 +80,11 @@ impl Unwatched {
             owners,
             survivors: BTreeSet::new(),
         }
+    }
+
+    /// Returns this time, unless it was an ordinary election.
+    pub fn long_period(&self) -> Option<Range<u64>> {
+        self.is_long.then_some(self.since_ms..self.until_ms)
     }
 
     /// Returns the namespaces in which a peer may have owned shards.

@@ -34,6 +34,8 @@ pub enum Cause {
     ControlPlaneDown,
     /// Its owner's lease expired although there was a leader.
     LeaseExpired,
+    /// The leader was lost before it told the owner of its last change. It has the name of `ControlPlaneDown`.
+    Undelivered,
     /// Its owner's code has failed to start it.
     StartFailed,
     /// Its owner has not finished starting.
@@ -74,7 +76,7 @@ impl Cause {
             Self::OwnerCrashed => "owner_crashed",
             Self::OwnerLeft => "owner_left",
             Self::OwnerSilent => "owner_silent",
-            Self::ControlPlaneDown | Self::Unwatched => "control_plane_down",
+            Self::ControlPlaneDown | Self::Undelivered | Self::Unwatched => "control_plane_down",
             Self::LeaseExpired => "lease_expired",
             Self::StartFailed => "start_failed",
             Self::Starting => "starting",

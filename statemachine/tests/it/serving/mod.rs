@@ -359,3 +359,22 @@ fn write_that_could_not_be_committed_does_not_wait_for_its_next_turn() {
         Some((State::Uncertain, Cause::ServiceStalled, 3))
     );
 }
+
+#[test]
+fn change_that_a_lost_leader_never_delivered_is_an_outage_of_the_control_plane() {
+    let mut leader = Leader::new(1, Ownership::Exclusive);
+    leader.crash(0);
+    leader.restart(0);
+    let lost_ms = leader.wall_ms();
+    leader.world.now_ms += 30_000;
+    leader.elect();
+    leader.restarted_after_ms = Some(lost_ms);
+    leader.report(0).seen_revision = statemachine::Revision(1);
+    leader.wait(1_000);
+    *leader.report(0) = Report::default();
+    leader.wait(5_000);
+    assert_eq!(
+        (leader.replay(0, lost_ms + 15_000), leader.sees(0)),
+        (Some(Cause::Undelivered), None)
+    );
+}

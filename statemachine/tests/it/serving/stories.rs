@@ -121,7 +121,7 @@ fn crash_loop_that_ended_before_the_leader_was_lost_hides_no_later_cause() {
     }];
     leader.wait(1_000);
     let replayed = [5_000, 20_000].map(|after_ms| leader.replay(0, lost_ms + after_ms));
-    assert_eq!(replayed, [Some(Cause::Starting), Some(Cause::ControlPlaneDown)]);
+    assert_eq!(replayed, [Some(Cause::Undelivered), Some(Cause::ControlPlaneDown)]);
 }
 
 #[test]

@@ -116,7 +116,7 @@ fn hint(mesh: &MeshState, namespace: &Namespace, cause: Cause) -> String {
             "dead-peer"
         }
         Cause::RolledBack => "rolled-back-disks",
-        Cause::ControlPlaneDown | Cause::Unwatched => "leader-loss",
+        Cause::ControlPlaneDown | Cause::Undelivered | Cause::Unwatched => "leader-loss",
         Cause::LeaseExpired => "dead-peer",
         Cause::CrashLoop | Cause::StartFailed | Cause::Starting | Cause::RequestsFail | Cause::ServiceStalled => {
             "failing-shards"
