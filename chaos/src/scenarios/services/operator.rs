@@ -46,7 +46,8 @@ enum Action {
 impl Action {
     fn class(self) -> FaultClass {
         match self {
-            Drain | Disable | Recreate => FaultClass::HandOver,
+            Drain => FaultClass::HandOver,
+            Disable | Recreate => FaultClass::Disabling,
             PlannedFailover => FaultClass::ControlPlane,
             Restore | Recover | EmergencyFailover | AutomaticFailover => FaultClass::Rollback,
         }

@@ -18,6 +18,8 @@ pub enum FaultClass {
     Application,
     /// A peer leaves, or an operator moves shards.
     HandOver,
+    /// An operator disables shards. That counts from the proposal, which a later leader may commit.
+    Disabling,
     /// Nodes fail.
     ControlPlane,
     /// Any link may fail.
@@ -46,6 +48,7 @@ impl FaultClass {
                 "crash_loop",
             ],
             Self::HandOver => &["moving", "owner_left", "no_owner"],
+            Self::Disabling => &["disabled", "moving", "no_owner"],
             Self::ControlPlane => &["control_plane_down"],
             Self::Network => &["control_plane_down", "owner_silent", "lease_expired"],
             Self::Rollback => &["leases_paused", "rolled_back", "control_plane_down"],
