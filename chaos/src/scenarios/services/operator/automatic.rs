@@ -25,7 +25,7 @@ use crate::{
         Result, clock, ensure,
         layout::{
             Host,
-            Region::{East, West},
+            Region::{self, East, West},
         },
         process::Pause,
         simulation::PHASE_TIMEOUT,
@@ -41,22 +41,23 @@ const RESTART_MAX: Duration = SECOND;
 type Drill = fn(&mut World) -> Result;
 
 #[rustfmt::skip]
-const FALSE_ALARMS: [(&str, Drill); 8] = [
+const FALSE_ALARMS: [(&str, Drill); 9] = [
     ("cut-link", |world| hold(world, |world| world.cut_link(East, West))),
     ("lost-witness", |world| hold(world, |world| _ = world.power_off(&[Host::Witness]))),
     ("rolling-restart", restart_in_turn),
     ("flapping-link", flap),
     ("paused-passive", pause_passive),
     ("clock-jump", jump_clocks),
-    // A third region would rightly take over in these two.
+    // A third region would rightly take over in these three.
     ("lagging-passive", leave_passive_behind),
     ("restored-passive", restore_passive),
+    ("late-majority", reach_witness_late),
 ];
 
 /// Plays half of the false alarms and a real loss, while nothing else fails. East is active again afterwards.
 pub fn drill(world: &mut World, seed: u64) -> Result {
     set_lease(world, "longer-lease", 60 * SECOND)?;
-    let count = FALSE_ALARMS.len() - 2 * (world.layout.regions().len() - 2);
+    let count = FALSE_ALARMS.len() - 3 * (world.layout.regions().len() - 2);
     for (name, drill) in FALSE_ALARMS[..count].iter().skip(seed as usize % 2).step_by(2) {
         arm(world)?;
         expect_no_failover(world, name, *drill)?;
@@ -82,7 +83,7 @@ fn arm(world: &mut World) -> Result {
     calm_and_catch_up(world)?;
     let end = clock::now() + PHASE_TIMEOUT;
     loop {
-        let status = read_status(world)?;
+        let status = read_status(world, world.observer.active())?;
         if status.starts_with("armed") && status.ends_with("10 s of silence") {
             return Ok(());
         }
@@ -91,8 +92,8 @@ fn arm(world: &mut World) -> Result {
     }
 }
 
-fn read_status(world: &mut World) -> Result<String> {
-    let status = world.call::<methods::GetReplication>(world.observer.active(), Default::default())??;
+fn read_status(world: &mut World, region: Region) -> Result<String> {
+    let status = world.call::<methods::GetReplication>(region, Default::default())??;
     let status = status.auto_failover.unwrap_or_default();
     Ok(format!("{}: {}", status.state, status.detail))
 }
@@ -181,6 +182,19 @@ fn restore_passive(world: &mut World) -> Result {
     lose_active(world)?;
     world.destroy(West);
     Ok(())
+}
+
+/// During so long a cut, an operator could have put east in charge without the voters.
+fn reach_witness_late(world: &mut World) -> Result {
+    world.cut(&world.layout.nodes(West), &[Host::Witness]);
+    world.lose_region(East);
+    world.advance(75 * SECOND)?;
+    hold(world, |world| _ = world.network.heal())?;
+    let status = read_status(world, West)?;
+    ensure(
+        status.ends_with("an operator may have acted"),
+        &format!("automatic failover is {status}"),
+    )
 }
 
 /// Moves a shard in the history that will be lost. Its new owner meets `fault`, and all other keys must stay served.
@@ -275,7 +289,7 @@ pub(super) fn lose_region(world: &mut World, prepare: impl FnOnce(&mut World) ->
     world.log_line(format!("the first write took {taken:?}"));
     ensure(taken <= FAILOVER_MAX, "the first write was late")?;
     world.advance_up_to(15)?;
-    let status = read_status(world)?;
+    let status = read_status(world, world.observer.active())?;
     ensure(status.starts_with("used"), &format!("automatic failover is {status}"))?;
     mend(world, &old, &others);
     world.power_on(&old)?;
