@@ -57,7 +57,6 @@ class Deployment:
     def __init__(self, service: Service, recipe: str) -> None:
         self.service, self.folder, self.port = service, service.folder / "app", free_port()
         self.agents: list[Agent] = []
-        self._shards: dict[str, int] = {}
         self._unused = [(name, free_port(), free_port()) for name in INSTANCES]
         create, self._command = recipe.splitlines()
         self.is_per_shard = "--per-shard" in self._command
@@ -106,9 +105,5 @@ class Deployment:
         return False
 
     def keys_of(self, agent: Agent, keys: list[str]) -> set[str]:
-        namespace = self.service.name
-        for key in set(keys) - self._shards.keys():
-            located = self.service.admin.locate_shard(v1.LocateShardRequest(namespace=namespace, key=key))
-            self._shards[key] = located.shard
-        owners = {shard.shard: shard.owner for shard in self.service.shards()}
-        return {key for key in keys if owners[self._shards[key]] == agent.name}
+        requests = (v1.LocateShardRequest(namespace=self.service.name, key=key) for key in keys)
+        return {one.key for one in requests if self.service.admin.locate_shard(one).owner == agent.name}

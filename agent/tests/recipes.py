@@ -113,8 +113,9 @@ class Trial:
             print(fleet.service.mesh.cli("shards", "rebalance", "explain"))
 
     def crash(self, agent: Agent, kill: Callable[[Agent], None]) -> None:
-        """Kills an agent or its servers, once it has keys."""
+        """Kills an agent or its servers, once it serves keys."""
         self.wait_for_keys(agent)
+        self.wait_for_writes()
         keys, start = self.fleet.keys_of(agent, self._keys), time.time()
         kill(agent)
         # With a process for each shard, the agent outlives its servers.
