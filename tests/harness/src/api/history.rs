@@ -4,6 +4,7 @@
 //! [`History::finds_plants`] tests the checker. It plants bugs in a watcher's events, and each must be found.
 
 mod plants;
+mod released;
 #[cfg(test)]
 mod tests;
 
@@ -430,12 +431,8 @@ impl Reader<'_> {
             .map(|token| token.mesh_epoch)
             .max();
         tokens(&mut due).for_each(|token| token.mesh_epoch = epoch.unwrap_or_default());
-        // A node of an earlier release lacks the newer settings, which then have their defaults.
-        if revision < self.history.upgraded_at
-            && let Some((shown, due)) = settings(&mut shown).zip(settings(&mut due))
-        {
-            let is_known = |name: &str| shown.iter().any(|setting| setting.name == name);
-            due.retain(|setting| is_known(&setting.name) || setting.source() != v1::setting::Source::Default);
+        if revision < self.history.upgraded_at {
+            released::drop_additions(&mut shown, &mut due);
         }
         if shown != due {
             let differs = |key: &&Key| shown.get(*key) != due.get(*key);
@@ -454,7 +451,10 @@ impl Reader<'_> {
         if revision <= at {
             return Err(Mismatch::new("unique", format!("revision {revision} after {at}")));
         }
-        match self.history.after(at).next() {
+        let next = self.history.after(at).next();
+        let is_released_form = |next: &&Unit| revision < self.history.upgraded_at && released::form_of(next) == *unit;
+        let unit = next.filter(is_released_form).unwrap_or(unit);
+        match next {
             Some(next) if next.revision < revision => {
                 let problem = format!("revision {} is missing before {revision}", next.revision);
                 return Err(Mismatch::new("reliable", problem).missing(Some(next)));
@@ -500,14 +500,6 @@ impl Reader<'_> {
 fn tokens(records: &mut RecordSet) -> impl Iterator<Item = &mut v1::FencingToken> {
     records.values_mut().filter_map(|record| match &mut record.record {
         Some(v1::audit_record::record::Record::Shard(shard)) => shard.token.as_mut(),
-        _ => None,
-    })
-}
-
-/// Returns the settings in a set.
-fn settings(records: &mut RecordSet) -> Option<&mut Vec<v1::Setting>> {
-    records.values_mut().find_map(|record| match &mut record.record {
-        Some(v1::audit_record::record::Record::Config(config)) => Some(&mut config.items),
         _ => None,
     })
 }
