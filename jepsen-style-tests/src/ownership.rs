@@ -369,7 +369,8 @@ impl Workload for Ownership {
         };
         let writes = self.store.get_mut().read()?;
         check::check(writes, &expected, record);
-        let mut gaps = truth::gaps(writes, counters.as_ref(), &expected);
+        let successes = counters.as_ref().map(Counters::successes).unwrap_or_default();
+        let mut gaps = truth::gaps(writes, &successes, &expected);
         gaps.extend(counters.iter().flat_map(Counters::failures));
         let (setup, client) = (&self.fleet.launcher.setup, self.client.borrow().clone());
         let explained = self.statuses.check(gaps, self.name, setup, &client, record);

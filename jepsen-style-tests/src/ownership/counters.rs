@@ -277,12 +277,14 @@ impl Counters {
         record.missing.is_empty()
     }
 
-    /// Returns the times at which clients got a key's new value.
-    pub(super) fn successes_us(&self, key: &str) -> Vec<u64> {
+    /// Returns the key and the time of each response with a new value.
+    pub(super) fn successes(&self) -> Vec<(String, u64)> {
         let history = self.journal.history.lock();
-        let own = history.updates.iter().filter(|update| update.key == key);
-        own.filter_map(|update| matches!(update.reply, Reply::Value(_)).then_some(update.ended_us))
-            .collect()
+        let answered = history
+            .updates
+            .iter()
+            .filter(|update| matches!(update.reply, Reply::Value(_)));
+        answered.map(|update| (update.key.clone(), update.ended_us)).collect()
     }
 
     /// Returns the updates that failed. A client that left at once saw no failure.

@@ -12,7 +12,7 @@ use harness::truth::{Accounts, FaultClass, Gap, Injection, Period, RECORDED_WITH
 use parking_lot::Mutex;
 use proto::v1::GetStatusRequest;
 
-use super::{check::Expectations, counters::Counters, mover::Operator, store::Write};
+use super::{check::Expectations, mover::Operator, store::Write};
 use crate::{
     Result,
     error::Doing as _,
@@ -121,12 +121,12 @@ impl StatusLog {
 
 /// Returns the periods in which no request for a key reached an owner, and no client saw one succeed.
 /// Each key has one before its first request.
-pub(super) fn gaps(writes: &[Write], counters: Option<&Counters>, expected: &Expectations<'_>) -> Vec<Gap> {
+pub(super) fn gaps(writes: &[Write], successes: &[(String, u64)], expected: &Expectations<'_>) -> Vec<Gap> {
     let mut gaps = Vec::new();
     for key in expected.keys {
         let own = writes.iter().filter(|write| write.key == *key);
         let mut times = Vec::from_iter(own.map(|write| write.granted_us).chain([expected.ended_us]));
-        times.extend(counters.iter().flat_map(|counters| counters.successes_us(key)));
+        times.extend(successes.iter().filter_map(|(of, at_us)| (of == key).then_some(at_us)));
         times.sort_unstable();
         gaps.push(gap(key, 0, times[0], false));
         let long = times
