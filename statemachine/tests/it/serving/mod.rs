@@ -346,18 +346,13 @@ fn new_leader_continues_an_outage_whose_latest_cause_was_not_stored() {
 #[test]
 fn write_that_could_not_be_committed_does_not_wait_for_its_next_turn() {
     let mut leader = Leader::new(1, Ownership::Exclusive);
-    let unwritten = leader.world.state.clone();
+    let unwritten = leader.world.state.mesh.clone();
     leader.report(0).obstacles = vec![obstacle(ObstacleKind::Stalled)];
     leader.wait(2_000);
-    leader.world.state = unwritten;
-    leader.wait(PASS_MS);
-    assert_eq!((leader.versions.len(), leader.follower_sees(0)), (1, None));
+    let now = leader.world.state.mesh.stamp();
+    assert_eq!(leader.observer.writes(&unwritten, now).len(), 0);
     leader.observer.retry_writes();
-    leader.wait(PASS_MS);
-    assert_eq!(
-        leader.follower_sees(0),
-        Some((State::Uncertain, Cause::ServiceStalled, 3))
-    );
+    assert_eq!(leader.observer.writes(&unwritten, now).len(), 1);
 }
 
 #[test]

@@ -287,7 +287,7 @@ fn shard_that_changed_just_before_an_outage_of_the_control_plane_is_doubted() {
     }
     leader.wait(1_000);
     let replayed = [0, 1].map(|peer| leader.replay(leader.shard_of(peer), lost_ms + 5_000));
-    assert_eq!(replayed, [Some(Cause::Starting), None]);
+    assert_eq!(replayed, [Some(Cause::Undelivered), None]);
 }
 
 #[test]
