@@ -43,7 +43,7 @@ impl Core {
 
     /// Updates the right to continue, given the gate's full lease. Returns true if shards depend on that right.
     pub(super) fn update_keeping(&mut self, now: Duration, gate: ServingGate) -> bool {
-        let (keeping, seen) = (&mut self.keeping, self.view_position);
+        let keeping = &mut self.keeping;
         keeping.lease.take_if(|lease| now >= lease.until);
         if gate.has_full_lease() {
             let before = std::mem::replace(&mut keeping.token_epoch, gate.epoch);
@@ -53,13 +53,21 @@ impl Core {
             (keeping.lease, keeping.offer) = (self.lease, None);
             return false;
         }
+        keeping.lease.is_some()
+    }
+
+    /// Accepts a keeping lease, unless a shard is still stopping. Its next owner waits only for the old lease.
+    pub(super) fn extend_keeping(&mut self) {
+        if !self.stopping.is_empty() {
+            return;
+        }
+        let (keeping, seen) = (&mut self.keeping, self.view_position);
         let reached = keeping
             .offer
             .take_if(|(position, _)| seen >= Some(*position) || is_planted("keep-on-old-view"));
         if let Some(((position, until), lease)) = reached.zip(keeping.lease.as_mut()) {
             (lease.until, lease.epoch) = (lease.until.max(until), position.epoch);
         }
-        keeping.lease.is_some()
     }
 
     /// Returns true if a shard that is served under a token needs no restart for the one in the view.

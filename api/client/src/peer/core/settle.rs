@@ -68,6 +68,7 @@ impl Core {
             self.resize(gate, &shards, &mut actions);
         }
         self.stop_and_start(now, gate, &shards, &mut actions);
+        self.extend_keeping();
         debug_assert!(
             gate.leased || gate.kept || self.serving.keys().all(|shard| self.has_affinity(shard)),
             "an exclusive shard is served without a lease"

@@ -225,7 +225,9 @@ class Core:
         )
         gate = gate._replace(kept=self._update_kept(now, gate))
         may_resize, self._may_resize = self._may_resize, False
-        return actions + self.shards.reconcile(now, gate, may_resize)
+        actions += self.shards.reconcile(now, gate, may_resize)
+        self._extend_kept()
+        return actions
 
     def _update_kept(self, now: float, gate: Gate) -> bool:
         """Returns true if the served shards may continue, although none may start."""
@@ -234,10 +236,13 @@ class Core:
             return False
         if self._kept and now >= self._kept.until:
             self._kept = None
-        if self._offer and self._view_reached(self._offer[0]):
+        return self._kept is not None
+
+    def _extend_kept(self) -> None:
+        """Accepts a keeping lease, unless a shard is still stopping. Its next owner waits only for the old lease."""
+        if self._offer and self._view_reached(self._offer[0]) and not self.shards.is_stopping():
             (position, until), self._offer = self._offer, None
             self._kept = self._kept and _Lease(max(self._kept.until, until), position.epoch)
-        return self._kept is not None
 
     def _full_lease_until(self) -> float | None:
         return self._lease.until if self._lease and self._lease.epoch == self._epoch else None

@@ -88,6 +88,9 @@ class Reconciler:
     def is_idle(self) -> bool:
         return not self._working
 
+    def is_stopping(self) -> bool:
+        return len(self._working) > len(self.serving)
+
     def has_shards(self) -> bool:
         return any(view.owned or view.incoming for view in self._view.values())
 
