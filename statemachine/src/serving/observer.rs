@@ -77,7 +77,7 @@ impl Input<'_> {
 pub struct Live {
     /// The time of the pass.
     pub at_ms: u64,
-    /// True while a live peer has not reported since a long time without a leader.
+    /// True while a live peer has not reported since a long time without a leader, or is late after any election.
     pub has_unheard: bool,
     pub(super) observed: BTreeMap<NamespaceId, Observations>,
     /// The latest heartbeats with an obstacle.
@@ -166,7 +166,9 @@ impl Observer {
         let mut entries = reader.finish(&self.meters);
         self.unwatched
             .take_if(|one| now.wall_ms.abs_diff(one.until_ms) >= ENDED_KEPT_MS);
+        (self.live.at_ms, self.live.has_unheard) = (now.wall_ms, has_unheard);
         if let Some(unwatched) = &mut self.unwatched {
+            self.live.has_unheard |= unwatched.misses_owner(input, resumption.at_ms);
             for (id, doubt) in unwatched.doubts(mesh, input.reports, resumption.at_ms) {
                 entries.entry(id).or_default().push(doubt);
             }
@@ -176,7 +178,6 @@ impl Observer {
         self.resumption = resumption;
         self.resumption.unheard.take_if(|_| !has_unheard);
         self.update_tracks(input, sightings);
-        (self.live.at_ms, self.live.has_unheard) = (now.wall_ms, has_unheard);
         self.live.clone()
     }
 

@@ -8,7 +8,7 @@ use std::{
 use super::observer::Input;
 use crate::{
     MeshState, NamespaceId, PeerId,
-    presence::{Condition, Reports},
+    presence::{Condition, Reports, Terms},
     record::{Cause, Health, Observation, Peer},
 };
 
@@ -91,6 +91,18 @@ impl Unwatched {
     pub fn namespaces_of(&self, peer: &PeerId) -> Vec<&NamespaceId> {
         let owned = self.owners.iter().filter(|(_, owners)| owners.contains(peer));
         owned.map(|(namespace, _)| namespace).collect()
+    }
+
+    /// Returns true if a live owner has missed its first heartbeat since the mesh time `resumed_ms`.
+    ///
+    /// Each election postpones its suspicion, so it may have been silent for any time.
+    pub fn misses_owner(&self, Input { mesh, reports, now, .. }: &Input<'_>, resumed_ms: u64) -> bool {
+        let is_missing = |id: &PeerId| {
+            reports.get(id).is_none_or(|state| state.last_ms < resumed_ms)
+                && mesh.peer(id).is_some_and(|peer| peer.health == Health::Alive)
+        };
+        now.wall_ms > self.until_ms + Terms::of(mesh.settings()).heartbeat_interval_ms()
+            && self.owners.values().flatten().any(is_missing)
     }
 
     /// Returns a doubt for each owner without two heartbeats since the mesh time `resumed_ms`. An empty one withdraws it.

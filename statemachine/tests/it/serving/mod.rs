@@ -373,3 +373,17 @@ fn change_that_a_lost_leader_never_delivered_is_an_outage_of_the_control_plane()
         (Some(Cause::Undelivered), None)
     );
 }
+
+#[test]
+fn leader_admits_that_an_owner_is_late_after_an_ordinary_election() {
+    let mut leader = Leader::new(2, Ownership::Exclusive);
+    leader.peers.remove(&1);
+    leader.elect();
+    leader.wait(1_500);
+    assert!(!leader.live.has_unheard);
+    leader.wait(1_000);
+    assert!(leader.live.has_unheard);
+    leader.report(1);
+    leader.wait(PASS_MS);
+    assert!(!leader.live.has_unheard);
+}
