@@ -1,8 +1,10 @@
 """Agents whose mesh loses its history."""
 
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from pathlib import Path
 
+import pytest
 from agents import Service, count, request
 from devmesh import DevMesh, wait_for
 
@@ -34,3 +36,21 @@ def test_long_lease_outlasts_a_restore_and_its_new_token_restarts_no_service(tmp
         assert counts == list(range(1, len(counts) + 1))
         assert "lease lost" not in owner.log.read_text()
         wait_for(lambda: request(short.port, "/echo/k").status == 200)
+
+
+@pytest.mark.parametrize("drain", ["1s", "20s"], ids=["stop-fails", "stop-hangs"])
+def test_request_of_a_lost_history_ends_before_the_next_owner_serves(tmp_path: Path, drain: str) -> None:
+    with DevMesh(tmp_path) as mesh, ThreadPoolExecutor() as threads, ExitStack() as stack:
+        service = Service(mesh, tmp_path, stack)
+        restored, lost = service.pair("--drain", drain)
+        mesh.cli("backup", "save", str(tmp_path / "backup"))
+        service.move(lost)
+        service.wait_for_owners(lost)
+        hung = threads.submit(request, lost.port, "/gated/k", b"")
+        wait_for(lambda: service.lines("gated"))
+        before = request(lost.port, "/echo/k").json()["pid"]
+        mesh.kill()
+        mesh.restore(tmp_path / "backup", "restored", "--longest-lease", "10s")
+        wait_for(lambda: (reply := request(restored.port, "/echo/k")).status == 200 and reply.json()["pid"] != before)
+        (tmp_path / "gate").touch()
+        assert hung.result().status == 502

@@ -195,19 +195,29 @@ impl Custody {
         let Some(scope) = self.scope(&shard) else { return };
         let gate = self.add_gate(scope.clone(), Purpose::Stop);
         self.changes.send_replace(());
+        if self.while_leased(&scope, gate.verdict()).await == Some(Verdict::Overdue) {
+            tokio::spawn(async move { self.while_leased(&scope, self.requests_ended(&scope)).await });
+        }
+    }
+
+    /// Waits for `done`. If the lease ends first, it cuts all work on these keys.
+    async fn while_leased<T>(&self, scope: &Scope, done: impl Future<Output = T>) -> Option<T> {
         tokio::select! {
             biased;
-            () = self.lease_ended() => self.cut_all(&scope).await,
-            _ = gate.verdict() => {}
+            () = self.lease_ended() => self.cut_all(scope).await,
+            result = done => return Some(result),
         }
+        None
+    }
+
+    async fn requests_ended(&self, scope: &Scope) {
+        until(|| (self.count_requests(scope) == 0).then_some(())).await;
     }
 
     /// Cuts even the requests, and waits until their tasks have noticed.
     pub async fn cut_all(&self, scope: &Scope) {
         self.apply(|machine, _| machine.cut_all(scope));
-        timeout(SLOW, until(|| (self.count_requests(scope) == 0).then_some(())))
-            .await
-            .ok();
+        timeout(SLOW, self.requests_ended(scope)).await.ok();
     }
 
     pub fn count_requests(&self, scope: &Scope) -> usize {

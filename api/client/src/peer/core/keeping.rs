@@ -56,9 +56,9 @@ impl Core {
         keeping.lease.is_some()
     }
 
-    /// Accepts a keeping lease, unless a shard is still stopping. Its next owner waits only for the old lease.
+    /// Accepts a keeping lease, unless a stop is running or has failed. That shard's next owner waits only for the old lease.
     pub(super) fn extend_keeping(&mut self) {
-        if !self.stopping.is_empty() {
+        if !self.stopping.is_empty() || !self.stop_failed.is_empty() {
             return;
         }
         let (keeping, seen) = (&mut self.keeping, self.view_position);

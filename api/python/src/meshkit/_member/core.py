@@ -239,8 +239,8 @@ class Core:
         return self._kept is not None
 
     def _extend_kept(self) -> None:
-        """Accepts a keeping lease, unless a shard is still stopping. Its next owner waits only for the old lease."""
-        if self._offer and self._view_reached(self._offer[0]) and not self.shards.is_stopping():
+        """Accepts a keeping lease, unless a stop is running or has failed. The next owner waits only for the old one."""
+        if self._offer and self._view_reached(self._offer[0]) and not self.shards.has_unfinished_stop():
             (position, until), self._offer = self._offer, None
             self._kept = self._kept and _Lease(max(self._kept.until, until), position.epoch)
 

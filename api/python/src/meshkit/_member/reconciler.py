@@ -88,8 +88,8 @@ class Reconciler:
     def is_idle(self) -> bool:
         return not self._working
 
-    def is_stopping(self) -> bool:
-        return len(self._working) > len(self.serving)
+    def has_unfinished_stop(self) -> bool:
+        return len(self._working) > len(self.serving) or bool(self._stop_failed)
 
     def has_shards(self) -> bool:
         return any(view.owned or view.incoming for view in self._view.values())
