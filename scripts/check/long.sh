@@ -46,8 +46,8 @@ resume() {
     done
 }
 
-# Fails unless a test or an invariant catches every planted bug.
-step_plants() { check_tested_plants && limited "$PROGRAMS/meshkit-chaos" plants --jobs "$(nproc)"; }
+# Fails unless a test or an invariant catches every planted bug. Each seed has its own deadline.
+step_plants() { check_tested_plants && "$PROGRAMS/meshkit-chaos" plants --jobs "$(nproc)"; }
 
 # Fails unless the test of each such bug passes without it, and fails with it.
 check_tested_plants() {
