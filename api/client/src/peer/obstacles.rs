@@ -170,7 +170,14 @@ impl Obstacles {
     }
 
     /// Records that this process has not run until now. A leader notices that only if there was one.
-    pub(super) fn on_pause(&mut self, since: Instant) {
+    ///
+    /// The clock has omitted the time for which the machine was `suspended`, so earlier obstacles are that much older.
+    pub(super) fn on_pause(&mut self, since: Instant, suspended: Duration) {
+        for episode in self.open.values_mut().chain(self.ended.iter_mut().map(|(_, one)| one)) {
+            for time in episode.until.iter_mut().chain([&mut episode.since]) {
+                *time = time.checked_sub(suspended).unwrap_or(*time);
+            }
+        }
         self.begin(Subject::Process, since, "its process was paused");
         self.end(&Subject::Process, Instant::now());
     }

@@ -154,6 +154,8 @@ struct PeerTask {
     started: LeaseInstant,
     /// The time of the last event, since `started`.
     last_event: Duration,
+    /// The same moment on the clock of obstacles, which omits suspends.
+    last_event_at: Instant,
     /// Running tasks. Each returns its result as events.
     tasks: JoinSet<Vec<Event>>,
     drains: drains::Drains,
@@ -186,6 +188,7 @@ impl PeerTask {
             resizing,
             started: LeaseInstant::now(),
             last_event: Duration::ZERO,
+            last_event_at: Instant::now(),
             tasks: JoinSet::new(),
             drains: drains::Drains::default(),
             acks: Arc::new(Semaphore::new(ACKS_MAX)),
@@ -258,9 +261,12 @@ impl PeerTask {
         }
         let now = self.started.elapsed();
         let before = std::mem::replace(&mut self.last_event, now);
+        let before_at = std::mem::replace(&mut self.last_event_at, Instant::now());
         if now >= before + PAUSE_MIN {
             let since = (self.started + before).to_timer();
-            self.peer.serving.with_obstacles(|obstacles| obstacles.on_pause(since));
+            self.peer
+                .serving
+                .with_obstacles(|obstacles| obstacles.on_pause(since, before_at - since));
         }
         let actions = self.core.on(now, event);
         let has_view = self.core.has_view();

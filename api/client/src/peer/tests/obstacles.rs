@@ -10,7 +10,10 @@ use super::{fake_mesh::FakeMesh, *};
 use crate::{
     Peer,
     context::Environment,
-    peer::{Blocker, Drain, DrainGuard, Lease, Member, Shard, StopReason, Work},
+    peer::{
+        Blocker, Drain, DrainGuard, Lease, Member, Shard, StopReason, Work,
+        obstacles::{Obstacles, Subject},
+    },
 };
 
 /// Returns the owner of two shards, halfway between two heartbeats.
@@ -295,4 +298,18 @@ async fn only_a_process_that_has_not_failed_leaves_cleanly() {
         assert_eq!(mesh.log_after(3).await.last().unwrap(), "leave");
         assert_eq!(mesh.state().has_crashed, ending != "drop", "{ending}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn obstacle_ages_while_the_machine_is_suspended() {
+    let mut obstacles = Obstacles::default();
+    obstacles.begin(Subject::Lease, Instant::now(), "");
+    advance(s(30)).await;
+    obstacles.end(&Subject::Lease, Instant::now());
+    obstacles.on_pause(Instant::now() - s(20), s(20));
+    let report = obstacles.report(Instant::now());
+    let times = report
+        .iter()
+        .map(|one| [one.age, one.lasted].map(|time| time.unwrap().seconds));
+    assert_eq!(Vec::from_iter(times), [[50, 30], [20, 20]]);
 }
