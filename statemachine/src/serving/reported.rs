@@ -337,6 +337,7 @@ impl<'a> Reader<'a> {
         if entry.cause == Cause::ControlPlaneDown {
             self.doubt_last_changes(namespace, &entry);
         }
+        self.doubt_replaced(namespace, obstacle, &entry);
         let mut parts = BTreeMap::from_iter(obstacle.shards.is_empty().then(|| (entry.since_ms, Vec::new())));
         for shard in obstacle
             .shards
@@ -372,6 +373,22 @@ impl<'a> Reader<'a> {
                 ..entry.clone()
             };
             self.entries.entry(namespace.id.clone()).or_default().push(part);
+        }
+    }
+
+    /// A start that waited while no leader watched may name a shard that has been split or merged. Its keys are unknown.
+    fn doubt_replaced(&mut self, namespace: &Namespace, obstacle: &Obstacle, entry: &Observation) {
+        let is_replaced = |index: &u32| {
+            let shard = self.input.mesh.numbered(&namespace.id, *index);
+            shard.is_none_or(|shard| shard.meta.created_wall_ms > entry.since_ms + TOLERANCE_MS)
+        };
+        let was_unwatched = entry.until_ms.is_some() && entry.since_ms + TOLERANCE_MS < self.resumption.until_ms;
+        if obstacle.kind == ObstacleKind::Starting && was_unwatched && obstacle.shards.iter().any(is_replaced) {
+            self.entries.entry(namespace.id.clone()).or_default().push(Observation {
+                cause: Cause::Undelivered,
+                is_certain: false,
+                ..entry.clone()
+            });
         }
     }
 

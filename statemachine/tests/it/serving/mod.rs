@@ -387,3 +387,22 @@ fn leader_admits_that_an_owner_is_late_after_an_ordinary_election() {
     leader.wait(PASS_MS);
     assert!(!leader.live.has_unheard);
 }
+
+#[test]
+fn unwatched_start_of_a_shard_that_is_gone_puts_its_owners_keys_in_doubt() {
+    for (shard, cause) in [(1, None), (7, Some(Cause::Undelivered))] {
+        let mut leader = Leader::new(1, Ownership::Exclusive);
+        let lost_ms = leader.wall_ms();
+        leader.world.now_ms += 20_000;
+        leader.elect();
+        leader.report(0).obstacles = vec![Obstacle {
+            namespace: Some(orders()),
+            shards: vec![shard],
+            age_ms: 20_000,
+            lasted_ms: Some(12_000),
+            ..obstacle(ObstacleKind::Starting)
+        }];
+        leader.wait(1_000);
+        assert_eq!(leader.replay(0, lost_ms + 5_000), cause);
+    }
+}
