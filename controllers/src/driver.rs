@@ -245,7 +245,10 @@ async fn drive(node: Node, config: Config, board: StatusBoard, shared: SharedSta
     own.spawn(config.refusals.clone().controller());
     own.spawn(LocalAlarms::default());
     own.spawn(Keys::new(config.signer.clone()));
-    let gaps = shared.gaps.clone().follow(status.clone(), Arc::clone(&own.node.clock));
+    let gaps = shared
+        .gaps
+        .clone()
+        .follow(own.node.handle.clone(), Arc::clone(&own.node.clock));
     let gaps = own.stop.clone().run_until_cancelled_owned(gaps);
     own.loops.spawn(async { gaps.await.unwrap_or_default() });
     let leads = |status: &raft::Status| status.is_leader().then_some(());

@@ -4,7 +4,8 @@ use std::{mem, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use raft::env::Clock;
-use tokio::{sync::watch, time::timeout};
+use statemachine::Role;
+use tokio::time::sleep;
 
 /// A time without a quorum that ended earlier than this and in another term was ended by another leader.
 const TAKE_OVER_MAX: Duration = Duration::from_secs(3);
@@ -74,13 +75,22 @@ pub(crate) struct Gaps(Arc<Mutex<State>>);
 
 impl Gaps {
     /// Records each gap, until the node stops.
-    pub async fn follow(self, mut status: watch::Receiver<raft::Status>, clock: Arc<dyn Clock>) {
-        let summary = |status: &raft::Status| (status.term, status.quorum.ok);
+    ///
+    /// An active cluster's leader without the mesh lease grants no lease either, so it counts as lacking a quorum.
+    pub async fn follow(self, handle: raft::Handle, clock: Arc<dyn Clock>) {
+        let (mut status, mut serving) = (handle.watch_status(), handle.watch_serving());
+        let summary = |status: &raft::Status| (status.term, status.quorum.ok, status.is_leader());
         loop {
-            let (term, has_quorum) = summary(&status.borrow());
-            self.0.lock().check(clock.monotonic(), term, has_quorum);
-            let changed = status.wait_for(|next| summary(next) != (term, has_quorum));
-            if matches!(timeout(CHECK_EVERY, changed).await, Ok(Err(_))) {
+            let seen @ (term, has_quorum, leads) = summary(&status.borrow());
+            let is_barred = leads && !handle.may_serve() && handle.view().state().role() == Role::Active;
+            self.0.lock().check(clock.monotonic(), term, has_quorum && !is_barred);
+            let has_stopped = tokio::select! {
+                biased;
+                changed = status.wait_for(|next| summary(next) != seen) => changed.is_err(),
+                changed = serving.changed() => changed.is_err(),
+                () = sleep(CHECK_EVERY) => false,
+            };
+            if has_stopped {
                 return;
             }
         }
