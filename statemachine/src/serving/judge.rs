@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     facts::Facts,
+    merge::TOLERANCE_MS,
     observer::Live,
     outage::{Outage, State},
 };
@@ -130,10 +131,14 @@ impl<'a> Judge<'a> {
         let mut namespaces = BTreeMap::<_, Coverage>::new();
         for shard in self.candidates(|_| true).into_iter().chain(unowned).chain(disabled) {
             let Some(outage) = self.outage(shard) else { continue };
+            // Clients may not have noticed that a long outage ended just before.
+            let last = self.observations(&shard.id.namespace).and_then(|one| one.last_outage);
+            let is_sequel = outage.state != State::Stopped
+                && last.is_some_and(|last| outage.since_ms.abs_diff(last.until_ms) <= TOLERANCE_MS);
             namespaces.entry(shard.id.namespace.clone()).or_default().add(Group {
                 shard: shard.id.index,
                 shards: 1,
-                notable: outage.is_notable(mesh.settings(), at_ms).into(),
+                notable: (is_sequel || outage.is_notable(mesh.settings(), at_ms)).into(),
                 overdue: outage.is_overdue(mesh.settings(), at_ms).into(),
                 width: mesh.range_of(shard).map_or(0, HashRange::width),
                 outage,
@@ -171,7 +176,7 @@ pub struct Group {
     pub shard: u32,
     /// The number of shards.
     pub shards: u64,
-    /// The number of those for which [`Outage::is_notable`] holds.
+    /// The number of those for which [`Outage::is_notable`] holds, or that directly follow a long outage.
     pub notable: u64,
     /// The number of those for which [`Outage::is_overdue`] holds.
     pub overdue: u64,

@@ -27,23 +27,58 @@ fn is_repetition(old: &Observation, new: &Observation) -> bool {
         && (new.keys.is_empty() || new.keys.iter().any(|(first, last)| old.touches(*first, *last)))
 }
 
+/// Sorts ranges of hashes, and joins adjacent ones.
+pub(super) fn join_ranges(keys: &mut Vec<(u64, u64)>) {
+    keys.sort_unstable();
+    keys.dedup_by(|next, range| {
+        let is_adjacent = next.0 <= range.1.saturating_add(1);
+        if is_adjacent {
+            range.1 = range.1.max(next.1);
+        }
+        is_adjacent
+    });
+}
+
+/// Returns the parts of `keys` outside `others`. Both are sorted.
+fn subtract(keys: &[(u64, u64)], others: &[(u64, u64)]) -> Vec<(u64, u64)> {
+    let mut rest = Vec::new();
+    for &(first, last) in keys {
+        let mut next = Some(first);
+        let later = &others[others.partition_point(|other| other.1 < first)..];
+        for other in later.iter().take_while(|other| other.0 <= last) {
+            rest.extend(next.filter(|next| *next < other.0).map(|next| (next, other.0 - 1)));
+            next = other.1.checked_add(1);
+        }
+        rest.extend(next.filter(|next| *next <= last).map(|next| (next, last)));
+    }
+    rest
+}
+
 /// Continues the sorted entries of the last pass. A repeated one keeps its times and words, so that it causes no write.
-/// Any other gets its end from `end_ms`. It is dropped if that is outside `kept`.
+/// Any other gets its end from `end_ms`, as do the keys that one has lost. It is dropped if that end is outside `kept`.
 pub(super) fn merge(
     before: Vec<Observation>,
     mut current: Vec<Observation>,
     end_ms: impl Fn(&Observation) -> Option<u64>,
     kept: RangeInclusive<u64>,
 ) -> Vec<Observation> {
-    let mut is_repeated = vec![false; before.len()];
+    // The keys that are left of each repeated entry.
+    let mut rests: Vec<Option<Vec<_>>> = vec![None; before.len()];
     for new in &mut current {
         let first = before.partition_point(|old| old.owner < new.owner);
         let same_owner = (first..)
             .zip(&before[first..])
             .take_while(|(_, old)| old.owner == new.owner);
         let repeated = same_owner.filter(|(_, old)| is_repetition(old, new));
-        if let Some((index, old)) = repeated.min_by_key(|(_, old)| old.since_ms.abs_diff(new.since_ms)) {
-            is_repeated[index] = true;
+        let distance = |(index, old): &(usize, &Observation)| {
+            let is_other = (old.is_certain, old.keys.is_empty()) != (new.is_certain, new.keys.is_empty());
+            (is_other, old.since_ms.abs_diff(new.since_ms), rests[*index].is_some())
+        };
+        if let Some((index, old)) = repeated.min_by_key(distance) {
+            rests[index] = Some(match new.keys.is_empty() {
+                true => Vec::new(),
+                false => subtract(rests[index].as_ref().unwrap_or(&old.keys), &new.keys),
+            });
             (new.cause, new.since_ms) = (old.cause, old.since_ms);
             new.note.clone_from(&old.note);
             if old
@@ -56,12 +91,12 @@ pub(super) fn merge(
         }
     }
     let mut counts = BTreeMap::<_, usize>::new();
-    for (mut old, _) in before
-        .into_iter()
-        .zip(is_repeated)
-        .rev()
-        .filter(|(_, is_repeated)| !is_repeated)
-    {
+    for (mut old, rest) in before.into_iter().zip(rests).rev() {
+        match rest {
+            Some(keys) if keys.is_empty() => continue,
+            Some(keys) => old.keys = keys,
+            None => {}
+        }
         old.until_ms = old.until_ms.or_else(|| end_ms(&old));
         let count = counts.entry(old.owner.clone()).or_default();
         if *count < ENDED_MAX && old.until_ms.is_none_or(|until_ms| kept.contains(&until_ms)) {
@@ -72,4 +107,38 @@ pub(super) fn merge(
     current.sort();
     current.dedup();
     current
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn starting(keys: &[(u64, u64)], until_ms: Option<u64>) -> Observation {
+        Observation {
+            keys: keys.to_vec(),
+            until_ms,
+            ..Observation::new(Cause::Starting, 0)
+        }
+    }
+
+    fn pass(before: &[Observation], current: &[Observation]) -> Vec<Observation> {
+        merge(before.to_vec(), current.to_vec(), |_| Some(9_000), 0..=9_000)
+    }
+
+    #[test]
+    fn keys_that_an_entry_loses_keep_their_past() {
+        let fewer = [starting(&[(0, 1), (4, 5), (25, u64::MAX)], None)];
+        let merged = pass(&[starting(&[(0, 9), (20, u64::MAX)], None)], &fewer);
+        assert_eq!(
+            merged,
+            [fewer[0].clone(), starting(&[(2, 3), (6, 9), (20, 24)], Some(9_000))]
+        );
+        assert_eq!(pass(&merged, &fewer), merged);
+    }
+
+    #[test]
+    fn overlapping_entries_each_continue_themselves() {
+        let both = [starting(&[], None), starting(&[(0, 9)], None)];
+        assert_eq!(pass(&both, &both), both);
+    }
 }

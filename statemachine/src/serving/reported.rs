@@ -4,7 +4,13 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use statemachine_rules::is_planted;
 
-use super::{merge::TOLERANCE_MS, observer::Input, tracks::Evidence, traffic::Meters, unwatched::Unwatched};
+use super::{
+    merge::{TOLERANCE_MS, join_ranges},
+    observer::Input,
+    tracks::Evidence,
+    traffic::Meters,
+    unwatched::Unwatched,
+};
 use crate::{
     NamespaceId, PeerId, Revision,
     presence::{Condition, FAILURE_CHARS_MAX, HeartbeatState, Obstacle, ObstacleKind, ShardCall, Terms},
@@ -43,18 +49,6 @@ impl Resumption {
     pub fn is_outdated(&self, heartbeat: Option<&HeartbeatState>) -> bool {
         self.unheard.is_some() && heartbeat.is_none_or(|state| state.last_ms < self.at_ms)
     }
-}
-
-/// Sorts ranges of hashes, and joins adjacent ones.
-pub(super) fn join_ranges(keys: &mut Vec<(u64, u64)>) {
-    keys.sort_unstable();
-    keys.dedup_by(|next, range| {
-        let is_adjacent = next.0 <= range.1.saturating_add(1);
-        if is_adjacent {
-            range.1 = range.1.max(next.1);
-        }
-        is_adjacent
-    });
 }
 
 fn needs_lease(namespace: &Namespace) -> bool {
@@ -153,7 +147,10 @@ impl<'a> Reader<'a> {
                 self.failed_starts.insert(&failure.id, quote(&peer.id, &failure.error));
             }
         }
-        if report.condition == Condition::Leaving {
+        // A peer that leaves after a failure reports that as a stall.
+        let is_leaving = report.condition == Condition::Leaving;
+        let is_fatal = |one: &Obstacle| is_leaving && one.kind == ObstacleKind::Stalled && one.lasted_ms.is_none();
+        if is_leaving && !report.obstacles.iter().any(is_fatal) {
             let entry = Observation {
                 note: "its process is still stopping".to_owned(),
                 ..Observation::new(Cause::OwnerLeft, heard_ms)
@@ -167,7 +164,8 @@ impl<'a> Reader<'a> {
                 until_ms: obstacle
                     .lasted_ms
                     .map(|lasted_ms| since_ms.saturating_add(lasted_ms).min(heard_ms)),
-                is_certain: !matches!(obstacle.kind, ObstacleKind::Stalled | ObstacleKind::KeyFailing),
+                is_certain: is_fatal(obstacle)
+                    || !matches!(obstacle.kind, ObstacleKind::Stalled | ObstacleKind::KeyFailing),
                 note: obstacle.detail.clone(),
                 ..Observation::new(
                     self.cause_of(&peer.id, &obstacle.kind, since_ms, report.lease_epoch > 0),

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use statemachine_rules::is_planted;
 
 use super::{
+    merge::join_ranges,
     outage::{GAP_MS, LONG_MS, Outage, State},
-    reported::join_ranges,
 };
 use crate::record::{Cause, HashRange, Observation, Observations, OutageStart, PastOutage};
 

@@ -26,8 +26,8 @@ pub(super) struct Unwatched {
     is_long: bool,
     /// The possible owners of that time.
     owners: BTreeMap<NamespaceId, BTreeSet<PeerId>>,
-    /// The owners whose process of that time has reported since.
-    survivors: BTreeSet<PeerId>,
+    /// The owners whose process of that time has reported since, with the times from which they speak.
+    survivors: BTreeMap<PeerId, u64>,
 }
 
 impl Unwatched {
@@ -78,7 +78,7 @@ impl Unwatched {
             until_ms: now.wall_ms,
             is_long,
             owners,
-            survivors: BTreeSet::new(),
+            survivors: BTreeMap::new(),
         }
     }
 
@@ -120,6 +120,14 @@ impl Unwatched {
                     state.last_ms >= resumed_ms && state.steady >= 2 && state.report.condition != Condition::Leaving
                 })
         };
+        // A process that joined under a short-lived leader cannot speak for the time before.
+        let witnessed_ms = |id: &PeerId| {
+            let joined = mesh
+                .peer(id)
+                .and_then(|peer| peer.joined.as_ref())
+                .filter(|_| self.is_long);
+            joined.map_or(0, |one| one.at.wall_ms).max(self.since_ms)
+        };
         let is_gone = |id: &PeerId| health(id) != Health::Alive && !mesh.peer(id).is_some_and(Peer::is_stopped);
         let cause = if self.is_long {
             Cause::Unwatched
@@ -128,15 +136,20 @@ impl Unwatched {
         };
         let mut doubts = Vec::new();
         for (namespace, owners) in &mut self.owners {
-            self.survivors.extend(owners.iter().filter(has_survived).cloned());
+            self.survivors.extend(
+                owners
+                    .iter()
+                    .filter(has_survived)
+                    .map(|id| (id.clone(), witnessed_ms(id))),
+            );
             if owners.len() > OWNERS_MAX {
-                owners.retain(|id| !self.survivors.contains(id));
+                owners.retain(|id| !self.survivors.contains_key(id));
             }
             for id in owners.iter().filter(|_| owners.len() <= OWNERS_MAX) {
-                let until_ms = match self.survivors.contains(id) {
-                    true => self.since_ms,
-                    false if self.is_long || is_gone(id) => self.until_ms,
-                    false => continue,
+                let until_ms = match self.survivors.get(id) {
+                    Some(witnessed_ms) => *witnessed_ms,
+                    None if self.is_long || is_gone(id) => self.until_ms,
+                    None => continue,
                 };
                 let doubt = Observation {
                     owner: Some(id.clone()),

@@ -22,6 +22,7 @@ use super::{
     Condition, Peer, Report, Resizing, Serving, Shard,
     core::Core,
     event::{Event, ShardKey},
+    obstacles::Subject,
     wire::{PERIOD_MAX, duration},
 };
 use crate::{
@@ -111,7 +112,7 @@ pub(super) async fn run(
                 tracing::warn!(peer = running.peer.id, shards, "hand-over timed out: stopping the remaining shards");
                 running.end_hand_over();
             }
-            () = failure.wait_for(Option::is_some).map(drop), if !leaving => running.handle_event(Event::Leave),
+            () = failure.wait_for(Option::is_some).map(drop), if !leaving => running.on_failure(),
             () = sleep_until(exit) => break,
             next = running.watch_events.recv(), if running.watch_retry_at.is_none() => match next {
                 Some(next) => running.on_watch_event(next),
@@ -249,6 +250,15 @@ impl PeerTask {
             Some(Err(error)) => tracing::error!(peer = self.peer.id, %error, "peer task failed"),
             None => {}
         }
+    }
+
+    /// Leaves, and tells the leader the reason. The stop may take long.
+    fn on_failure(&mut self) {
+        if let Some(reason) = self.peer.failure.borrow().as_ref().map(Error::to_string) {
+            let serving = &self.peer.serving;
+            serving.with_obstacles(|obstacles| obstacles.begin(Subject::Process, Instant::now(), &reason));
+        }
+        self.handle_event(Event::Leave);
     }
 
     fn handle_event(&mut self, event: Event) {

@@ -7,7 +7,7 @@ use std::{collections::BTreeMap, mem, sync::Arc};
 
 use statemachine::{
     CreateServiceNamespace, ReportCrash, Stamp,
-    presence::{HeartbeatState, Obstacle, ObstacleKind, PeersAhead, Report, Reports},
+    presence::{Condition, HeartbeatState, Obstacle, ObstacleKind, PeersAhead, Report, Reports},
     record::{Health, Observations, Ownership},
     serving::{Cause, Facts, Input, Judge, Live, Observer, Outage, State},
 };
@@ -35,6 +35,7 @@ struct Leader {
     former_lease_ms: Option<u64>,
     leaderless_ms: u64,
     restarted_after_ms: Option<u64>,
+    unsettled_ms: Option<u64>,
     /// The error of its wall clock.
     skew_ms: i64,
     /// Each version of the record that it has written.
@@ -106,7 +107,11 @@ impl Leader {
                 longest_lease_ms: self.former_lease_ms.unwrap_or(10_000),
                 leaderless_ms: mem::take(&mut self.leaderless_ms),
                 was_absent: self.restarted_after_ms.is_some(),
-                unsettled_ms: self.restarted_after_ms.take().unwrap_or(now.wall_ms),
+                unsettled_ms: self
+                    .restarted_after_ms
+                    .take()
+                    .or(self.unsettled_ms)
+                    .unwrap_or(now.wall_ms),
                 now,
             });
             for write in self.observer.writes(&self.world.state.mesh, now) {
@@ -405,4 +410,44 @@ fn unwatched_start_of_a_shard_that_is_gone_puts_its_owners_keys_in_doubt() {
         leader.wait(1_000);
         assert_eq!(leader.replay(0, lost_ms + 5_000), cause);
     }
+}
+
+#[test]
+fn peer_that_leaves_after_a_failure_is_stalled_and_unserved() {
+    let mut leader = Leader::new(1, Ownership::Exclusive);
+    leader.report(0).condition = Condition::Leaving;
+    leader.wait(1_000);
+    assert_eq!(leader.sees(0), Some((State::Unserved, Cause::OwnerLeft, 0)));
+    leader.report(0).obstacles = vec![obstacle(ObstacleKind::Stalled)];
+    leader.wait(3_000);
+    assert_eq!(leader.sees(0), Some((State::Unserved, Cause::ServiceStalled, 3)));
+}
+
+#[test]
+fn short_interruption_is_notable_only_right_after_a_long_outage() {
+    for (served_ms, notable) in [(1_000, 2), (6_000, 0)] {
+        let mut leader = Leader::new(1, Ownership::Exclusive);
+        leader.report(0).obstacles = vec![obstacle(ObstacleKind::Starting)];
+        leader.wait(12_000);
+        leader.report(0).obstacles.clear();
+        leader.wait(served_ms);
+        leader.report(0).obstacles = vec![obstacle(ObstacleKind::Holding)];
+        leader.wait(1_000);
+        assert_eq!(leader.judge().survey().namespaces[&orders()].groups[0].notable, notable);
+    }
+}
+
+#[test]
+fn successor_withdraws_no_doubt_about_the_time_before_it_joined() {
+    let mut leader = Leader::new(1, Ownership::Exclusive);
+    let lost_ms = leader.wall_ms();
+    leader.world.now_ms += 30_000;
+    leader.crash(0);
+    leader.restart(0);
+    leader.world.now_ms += 6_000;
+    leader.elect();
+    (leader.leaderless_ms, leader.unsettled_ms) = (5_000, Some(lost_ms));
+    leader.wait(3_000);
+    let replayed = [15_000, 33_000].map(|after_ms| leader.replay(0, lost_ms + after_ms));
+    assert_eq!(replayed, [Some(Cause::Unwatched), None]);
 }

@@ -88,6 +88,7 @@ class Obstacles:
         self._open: dict[Subject, _Episode] = {}
         self._ended: list[_Episode] = []
         self._streaks: dict[Subject, _Streak] = {}
+        self._has_failed = False
         self._last_success = -math.inf
         self._last_delivery = clock()
         self._waiting: set[ShardKey] = set()
@@ -126,6 +127,11 @@ class Obstacles:
         self.begin(_STALL, "its process was paused, or its event loop was blocked", since)
         self.end(_STALL)
 
+    def on_failure(self, reason: str) -> None:
+        """Tells the leader why the peer leaves. The stop may take long."""
+        self._has_failed = True
+        self.begin(_STALL, reason)
+
     def on_request_served(self, shard: ShardKey, key: int, now: float) -> None:
         self._last_success = now
         if self._streaks:
@@ -148,7 +154,7 @@ class Obstacles:
             and _REQUESTS not in self._open
         ):
             self.begin(_STALL, "requests wait, and none succeeds", max(overdue[0][1], success))
-        else:
+        elif not self._has_failed:
             self.end(_STALL)
 
     def on_request_failed(self, shard: ShardKey, key: int, began: float, detail: str) -> None:

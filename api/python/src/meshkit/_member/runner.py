@@ -100,6 +100,7 @@ class Runner:
             error = MeshError("internal", f"internal error in the member: {error!r}")
         self.error = self.error or error
         self.has_failed |= self._has_joined
+        self.shared.claims.obstacles.on_failure(str(self.error))
         self.stop()
 
     async def _until(self, condition: Callable[[], object], deadline: float = math.inf) -> bool:
