@@ -67,6 +67,8 @@ struct Shared {
     role: Option<Role>,
     pulse: Arc<Mutex<pulse::Pulse>>,
     heartbeats: Arc<Mutex<heartbeats::Heartbeats>>,
+    /// The node of the last attempt to open a stream.
+    last_stream: Arc<Mutex<Option<Endpoint>>>,
     transport: Transport,
     /// The credentials of the context.
     credentials: Arc<Credentials>,

@@ -3,6 +3,7 @@
 import asyncio
 import socket
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import aclosing
 from pathlib import Path
 
 import grpc
@@ -11,6 +12,8 @@ from devmesh import PATIENCE, DevMesh, wait_for
 from fake_node import RPCS, FakeNode, begun, change, retryable, shard, snapshot
 
 from meshkit import Client, Context, MeshError, aio, v1
+from meshkit._member.options import Options
+from meshkit._member.wire import ClientWire
 from meshkit._transport import call, target, watch
 from meshkit._transport.attempt import Attempt
 
@@ -192,6 +195,20 @@ def test_silent_watch_moves_to_another_node(node: FakeNode, other: FakeNode, mon
         last.messages.put(v1.Problem(code="compacted"))
         with pytest.raises(MeshError, match="^compacted"):
             next(messages)
+
+
+def test_peer_replaces_its_watch_at_another_node(node: FakeNode, other: FakeNode) -> None:
+    async def watch_twice() -> None:
+        wire = ClientWire(node.context(other), Options("orders", "a:1", exit_proof=False))
+        for _ in range(2):
+            node.reply("WatchShards", begun())
+            other.reply("WatchShards", begun())
+            async with aclosing(wire.watch("a", "", 0)) as events:
+                await anext(events)
+        await wire.close()
+
+    asyncio.run(watch_twice())
+    assert [len(one.requests["WatchShards"]) for one in (node, other)] == [1, 1]
 
 
 def test_watch_may_be_silent_for_three_of_the_intervals_that_its_node_names(

@@ -212,6 +212,7 @@ impl Builder {
                 role: None,
                 pulse: Arc::default(),
                 heartbeats: Arc::default(),
+                last_stream: Arc::default(),
                 transport: self.transport,
                 timeout: self.timeout,
                 connect_timeout: self.connect_timeout,

@@ -32,6 +32,7 @@ impl Client {
             pool: Arc::clone(&self.shared.lasting_pool),
             pulse: Arc::default(),
             heartbeats: Arc::default(),
+            last_stream: Arc::default(),
             ..Shared::clone(&self.shared)
         };
         Self {

@@ -112,6 +112,14 @@ impl Client {
         target::avoid(&self.shared, endpoint);
     }
 
+    /// Avoids the node of a stream that was given up before its own timeout.
+    pub(crate) fn avoid_last_stream(&self) {
+        let last = self.shared.last_stream.lock().take();
+        if let Some(endpoint) = last {
+            self.avoid(&endpoint);
+        }
+    }
+
     /// Opens a stream. The options' timeout covers only the opening.
     ///
     /// # Errors
@@ -143,6 +151,7 @@ async fn open(
     let mut endpoint = target.first_endpoint()?;
     let mut renewal = Renewal::default();
     loop {
+        *shared.last_stream.lock() = Some(endpoint.clone());
         let opened = match shared.resolve(&endpoint, target.route.endpoints(), deadline).await {
             Ok(()) => {
                 let queue_time = options.timeout.map_or_else(|| shared.queue_time(), |_| Duration::ZERO);

@@ -155,7 +155,7 @@ struct PeerTask {
     started: LeaseInstant,
     /// The time of the last event, since `started`.
     last_event: Duration,
-    /// The same moment on the clock of obstacles, which omits suspends.
+    /// The time of that event on the clock of obstacles, which omits suspends.
     last_event_at: Instant,
     /// Running tasks. Each returns its result as events.
     tasks: JoinSet<Vec<Event>>,

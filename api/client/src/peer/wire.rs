@@ -107,6 +107,8 @@ impl Wire for ClientWire {
     }
 
     fn follow(&self, request: WatchShardsRequest, known: Known) -> mpsc::Receiver<Heard> {
+        // A peer replaces its watch only if that node is behind or gone.
+        self.client.avoid_last_stream();
         let start = Start {
             known,
             ..Start::default()

@@ -378,3 +378,29 @@ async fn router_in_a_large_mesh_waits_for_one_handshake_and_then_asks_its_next_n
         assert_eq!(network.handshakes.load(Ordering::Relaxed), 2);
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn peer_replaces_its_watch_at_another_node() {
+    let network = Arc::new(Network::default());
+    let begun = WatchMessage {
+        message: Some(watch_message::Message::Begun(Default::default())),
+        ..WatchMessage::default()
+    };
+    for node in &network.nodes {
+        node.says("WatchShards", [Reply::silent_watch(&begun)]);
+    }
+    let wire = ClientWire::new(client(&network, &[1, 2]));
+    for expected in [[1, 0], [1, 1], [2, 1]] {
+        wire.follow(Default::default(), Default::default())
+            .recv()
+            .await
+            .unwrap();
+        assert_eq!(
+            network
+                .nodes
+                .each_ref()
+                .map(|node| node.requests::<()>("WatchShards").len()),
+            expected
+        );
+    }
+}

@@ -93,6 +93,8 @@ class ClientWire:
 
     def watch(self, peer: str, mesh: str, epoch: int) -> AsyncGenerator[Begun | Update | Broken, None]:
         request = v1.WatchShardsRequest(peer=peer, sparse_progress=True, accepts_ranges=True)
+        # A peer replaces its watch only if that node is behind or gone.
+        self._as_peer._session.avoid_last_stream()
         return shard_feed(self._as_peer, request, Feed(mesh, epoch))
 
     async def acknowledge(self, request: v1.AcknowledgeMoveRequest) -> None:

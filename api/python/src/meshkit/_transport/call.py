@@ -90,6 +90,8 @@ class Call(Generic[M]):
         target = Target(self._session, self._rpc, await self._scope(), self._options.once)
         endpoint = target.start()
         for attempts in count(1):
+            if is_stream:
+                self._session.recent.stream = endpoint
             try:
                 return await self._attempt(target, endpoint, is_stream)
             except Failure as failure:

@@ -31,6 +31,8 @@ class RecentEndpoints:
     active: str | None = None
     """For reads of the active cluster, if the mesh has several."""
     other: str | None = None
+    stream: str | None = None
+    """The node of the last attempt to open a stream."""
 
 
 @dataclass(frozen=True)
@@ -89,6 +91,12 @@ class Session:
         others = table.endpoints_of(self.pinned) if self.pinned else table.all_endpoints()
         self.recent.active = rotated(table.active_endpoints(), endpoint)[0]
         self.recent.other = rotated(others, endpoint)[0]
+
+    def avoid_last_stream(self) -> None:
+        """Avoids the node of a stream that was given up before its own timeout."""
+        if endpoint := self.recent.stream:
+            self.avoid(endpoint)
+            self.directory.table.nodes.mark_down(endpoint)
 
 
 def rotated(endpoints: list[str], last: str) -> list[str]:
