@@ -236,6 +236,9 @@ impl Table {
         };
         let state = HeartbeatState {
             last_ms: last_ms.max(received_ms),
+            first_seen: before
+                .filter(|_| in_time)
+                .map_or(report.seen_revision, |state| state.first_seen),
             report,
             ranges,
             ready_since_ms,

@@ -93,7 +93,12 @@ impl<'a> Facts<'a> {
 
     fn of_owned(&self, owner: &Peer, at_ms: u64) -> Option<Outage> {
         let recorded = self.of_owner(owner, at_ms).or_else(|| self.of_move(at_ms));
-        let observed = self.running(at_ms).filter_map(|entry| self.of_entry(entry, owner));
+        // No start could be confirmed while no leader watched.
+        let is_unwatched = self.running(at_ms).any(|entry| entry.cause == Cause::Unwatched);
+        let observed = self
+            .running(at_ms)
+            .filter(|entry| !is_unwatched || entry.is_certain || entry.cause != Cause::Starting)
+            .filter_map(|entry| self.of_entry(entry, owner));
         // A doubt about an owner's silence or about single keys explains less than any other cause.
         let (doubts, observed): (Vec<_>, Vec<_>) =
             observed.partition(|one| one.cause == Cause::OwnerSilent || one.is_of_single_keys());

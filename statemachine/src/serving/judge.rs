@@ -4,7 +4,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     facts::Facts,
-    merge::TOLERANCE_MS,
     observer::Live,
     outage::{Outage, State},
 };
@@ -87,9 +86,13 @@ impl<'a> Judge<'a> {
     pub(super) fn unbroken_since_ms(&self, shard: &Shard, outage: &Outage) -> u64 {
         let facts = self.facts(shard).filter(|_| outage.cause != Cause::Moving);
         let earlier = |since_ms: &u64| facts?.start_before(*since_ms);
-        std::iter::successors(Some(outage.since_ms), earlier)
-            .last()
-            .unwrap_or(outage.since_ms)
+        let first_ms = std::iter::successors(Some(outage.since_ms), earlier).last();
+        // The owner may have got the shard after its trouble began.
+        let owned_ms = shard
+            .moving
+            .is_none()
+            .then_some(shard.meta.changed_wall_ms.min(self.now_ms));
+        first_ms.max(owned_ms).unwrap_or(outage.since_ms)
     }
 
     /// Returns each owned, enabled shard that may have an outage. Of the owners that are not alive, it reads those that
@@ -131,14 +134,10 @@ impl<'a> Judge<'a> {
         let mut namespaces = BTreeMap::<_, Coverage>::new();
         for shard in self.candidates(|_| true).into_iter().chain(unowned).chain(disabled) {
             let Some(outage) = self.outage(shard) else { continue };
-            // Clients may not have noticed that a long outage ended just before.
-            let last = self.observations(&shard.id.namespace).and_then(|one| one.last_outage);
-            let is_sequel = outage.state != State::Stopped
-                && last.is_some_and(|last| outage.since_ms.abs_diff(last.until_ms) <= TOLERANCE_MS);
             namespaces.entry(shard.id.namespace.clone()).or_default().add(Group {
                 shard: shard.id.index,
                 shards: 1,
-                notable: (is_sequel || outage.is_notable(mesh.settings(), at_ms)).into(),
+                notable: outage.is_notable(mesh.settings(), at_ms).into(),
                 overdue: outage.is_overdue(mesh.settings(), at_ms).into(),
                 width: mesh.range_of(shard).map_or(0, HashRange::width),
                 outage,
@@ -176,7 +175,7 @@ pub struct Group {
     pub shard: u32,
     /// The number of shards.
     pub shards: u64,
-    /// The number of those for which [`Outage::is_notable`] holds, or that directly follow a long outage.
+    /// The number of those for which [`Outage::is_notable`] holds.
     pub notable: u64,
     /// The number of those for which [`Outage::is_overdue`] holds.
     pub overdue: u64,

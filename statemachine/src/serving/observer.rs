@@ -136,6 +136,7 @@ pub struct Observer {
 
 impl Observer {
     /// Runs one pass. It reads every namespace and heartbeat, but only the shards that may have an outage.
+    /// The first pass after a long time without a leader reads all shards.
     pub fn observe(&mut self, input: &Input<'_>) -> Live {
         let Input { mesh, now, .. } = *input;
         self.follow_time(input);
@@ -156,7 +157,7 @@ impl Observer {
             self.meters.read(peer, heartbeat, self.began_ms, now.mesh_time_ms);
             reader.read(peer, heartbeat, self.unwatched.as_ref());
             if peer.health == Health::Alive && lacks(heartbeat, aged) {
-                reader.read_lag(peer, heartbeat, self.unwatched.as_ref());
+                reader.read_lag(peer, heartbeat);
             }
             if !heartbeat.report.obstacles.is_empty() {
                 self.live.obstructed.insert(id.clone(), Arc::clone(heartbeat));
@@ -418,6 +419,8 @@ impl Observer {
 
     fn update_tracks(&mut self, input: &Input<'_>, mut sightings: BTreeMap<NamespaceId, Vec<Sighting>>) {
         let (mesh, now_ms) = (input.mesh, input.now.wall_ms);
+        let resumed = self.unwatched.as_ref().filter(|one| one.until_ms == now_ms);
+        let watched_ms = resumed.map_or(now_ms, |one| one.lost_ms);
         for (namespace, (id, memory)) in mesh.namespaces_after(None).zip(&mut self.namespaces) {
             let sightings = sightings.remove(id).unwrap_or_default();
             if sightings.is_empty() && memory.tracks.is_empty() && memory.relapses.is_empty() {
@@ -438,8 +441,8 @@ impl Observer {
             observed.entries.extend(merge(
                 mem::take(&mut memory.relapses),
                 relapses,
-                |_| Some(now_ms),
-                kept_around(now_ms, now_ms),
+                |entry| Some(watched_ms.max(entry.since_ms)),
+                kept_around(watched_ms, now_ms),
             ));
             observed.entries.sort();
         }

@@ -212,7 +212,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Adds a doubt for the shards that a peer's view has lacked for a while. It cannot report on those.
-    pub fn read_lag(&mut self, peer: &Peer, heartbeat: &HeartbeatState, unwatched: Option<&Unwatched>) {
+    pub fn read_lag(&mut self, peer: &Peer, heartbeat: &HeartbeatState) {
         let (mesh, heard_ms) = (self.input.mesh, self.input.wall_ms_of(heartbeat.last_ms));
         let unseen_ms = |shard: &Shard| {
             let changed_ms = shard.meta.changed_wall_ms;
@@ -221,13 +221,6 @@ impl<'a> Reader<'a> {
         };
         for namespace in mesh.owned_namespaces(&peer.id) {
             self.doubt_starts(&peer.id, namespace, unseen_ms);
-            let Some(down) = unwatched.and_then(Unwatched::long_period) else {
-                continue;
-            };
-            let since_ms = |shard: &Shard| unseen_ms(shard).filter(|at_ms| down.contains(at_ms));
-            if let Some(doubt) = self.doubt_starts(&peer.id, namespace, since_ms) {
-                (doubt.cause, doubt.until_ms) = (Cause::Undelivered, Some(down.end));
-            }
         }
     }
 
@@ -329,11 +322,11 @@ impl<'a> Reader<'a> {
 
     fn add(&mut self, namespace: &Namespace, obstacle: &Obstacle, entry: Observation) {
         let mesh = self.input.mesh;
-        if obstacle.kind == ObstacleKind::NoLease && namespace.ownership == Ownership::Affinity {
-            return self.add_unstarted(namespace, &entry);
-        }
         if entry.cause == Cause::ControlPlaneDown {
             self.doubt_last_changes(namespace, &entry);
+        }
+        if obstacle.kind == ObstacleKind::NoLease && namespace.ownership == Ownership::Affinity {
+            return self.add_unstarted(namespace, &entry);
         }
         self.doubt_replaced(namespace, obstacle, &entry);
         let mut parts = BTreeMap::from_iter(obstacle.shards.is_empty().then(|| (entry.since_ms, Vec::new())));
@@ -404,7 +397,10 @@ impl<'a> Reader<'a> {
             Some(shard.meta.changed_wall_ms).filter(|at_ms| shard.moving.is_none() && last.contains(at_ms))
         };
         if let Some(doubt) = self.doubt_starts(&owner.id, namespace, since_ms) {
-            (doubt.cause, doubt.until_ms) = (Cause::Undelivered, Some(last.end));
+            (doubt.cause, doubt.until_ms) = (
+                Cause::Undelivered,
+                lost.until_ms.filter(|_| !needs_lease(namespace)).or(Some(last.end)),
+            );
         }
     }
 

@@ -162,6 +162,11 @@ impl Track {
         if track.start.cause.is_part_of_move() && !cause.is_part_of_move() {
             track.start.cause = cause;
         }
+        // A merge may have added keys that were served until now.
+        let has_grown = range.first < track.start.keys.0 || range.last > track.start.keys.1;
+        if let Some(relapse) = track.relapse.as_mut().filter(|_| has_grown) {
+            relapse.since_ms = now_ms;
+        }
         track.start.keys = start.keys;
         track.was_unserved |= outage.state == State::Unserved;
         track.served_ms = None;
@@ -236,9 +241,12 @@ impl Tracks {
         for sighting in sightings.into_iter().filter(|one| !one.outage.is_of_single_keys()) {
             let HashRange { first, last } = sighting.range;
             let track = before.overlapping((first, last));
-            // An ordinary move does not begin a probation anew.
-            let is_move = sighting.outage.cause == Cause::Moving;
-            if is_move && track.is_some_and(|one| one.served_ms.is_some() && one.relapse.is_some()) {
+            // Neither an ordinary move nor the wait for a first heartbeat begins a probation anew.
+            let is_harmless = matches!(
+                (sighting.outage.cause, sighting.outage.state),
+                (Cause::Moving, _) | (Cause::ControlPlaneDown, State::Uncertain)
+            );
+            if is_harmless && track.is_some_and(|one| one.served_ms.is_some() && one.relapse.is_some()) {
                 continue;
             }
             self.0.insert(last, Track::next(track, sighting, now_ms));

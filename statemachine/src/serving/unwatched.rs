@@ -1,19 +1,45 @@
 //! Doubts about a time without a leader. Only an owner knows if it served then, and it may not live to report that.
 
-use std::{
-    collections::{BTreeMap, BTreeSet},
-    ops::Range,
-};
+use std::collections::{BTreeMap, BTreeSet};
 
-use super::observer::Input;
+use super::{merge::join_ranges, observer::Input, outage::LONG_MS};
 use crate::{
-    MeshState, NamespaceId, PeerId,
+    MeshState, NamespaceId, PeerId, Revision,
     presence::{Condition, Reports, Terms},
     record::{Cause, Health, Observation, Peer},
 };
 
 /// A namespace's doubts wait until only this many are left, so that they displace no other observation.
 const OWNERS_MAX: usize = 16;
+
+/// The last change of a shard.
+#[derive(Debug)]
+struct Change {
+    revision: Revision,
+    at_ms: u64,
+    keys: (u64, u64),
+}
+
+/// Returns each owner's shards that have changed since a time.
+fn changes_since(mesh: &MeshState, since_ms: u64) -> BTreeMap<(PeerId, NamespaceId), Vec<Change>> {
+    let mut changes = BTreeMap::<_, Vec<_>>::new();
+    for shard in mesh.namespaces_after(None).flat_map(|one| mesh.shards_of(&one.id)) {
+        if shard.meta.changed_wall_ms >= since_ms
+            && shard.moving.is_none()
+            && let Some((owner, range)) = shard.owner.clone().zip(mesh.range_of(shard))
+        {
+            changes
+                .entry((owner, shard.id.namespace.clone()))
+                .or_default()
+                .push(Change {
+                    revision: shard.meta.changed.revision,
+                    at_ms: shard.meta.changed_wall_ms,
+                    keys: (range.first, range.last),
+                });
+        }
+    }
+    changes
+}
 
 /// One time in which no leader lasted long enough to notice a silent peer.
 #[derive(Debug)]
@@ -26,6 +52,8 @@ pub(super) struct Unwatched {
     is_long: bool,
     /// The possible owners of that time.
     owners: BTreeMap<NamespaceId, BTreeSet<PeerId>>,
+    /// The changes that may not have reached their owners. The records soon forget them, if the shards change again.
+    changes: BTreeMap<(PeerId, NamespaceId), Vec<Change>>,
     /// The owners whose process of that time has reported since, with the times from which they speak.
     survivors: BTreeMap<PeerId, u64>,
 }
@@ -78,13 +106,31 @@ impl Unwatched {
             until_ms: now.wall_ms,
             is_long,
             owners,
+            changes: if is_long {
+                changes_since(mesh, since_ms)
+            } else {
+                BTreeMap::new()
+            },
             survivors: BTreeMap::new(),
         }
     }
 
-    /// Returns this time, unless it was an ordinary election.
-    pub fn long_period(&self) -> Option<Range<u64>> {
-        self.is_long.then_some(self.since_ms..self.until_ms)
+    /// Returns a doubt for the shards that a peer got during this time, and had not seen when it was heard again.
+    fn undelivered(&self, reports: &Reports) -> Vec<(NamespaceId, Observation)> {
+        let doubts = self.changes.iter().filter_map(|((owner, namespace), changes)| {
+            let seen = reports.get(owner)?.first_seen;
+            let unseen = changes.iter().filter(|change| (1..change.revision.0).contains(&seen.0));
+            let mut doubt = Observation {
+                owner: Some(owner.clone()),
+                keys: unseen.clone().map(|change| change.keys).collect(),
+                until_ms: Some(self.until_ms),
+                is_certain: false,
+                ..Observation::new(Cause::Undelivered, unseen.map(|change| change.at_ms).min()?)
+            };
+            join_ranges(&mut doubt.keys);
+            Some((namespace.clone(), doubt))
+        });
+        doubts.collect()
     }
 
     /// Returns the namespaces in which a peer may have owned shards.
@@ -95,14 +141,14 @@ impl Unwatched {
 
     /// Returns true if a live owner has missed its first heartbeat since the mesh time `resumed_ms`.
     ///
-    /// Each election postpones its suspicion, so it may have been silent for any time.
+    /// Each election postpones its suspicion, so after a series of them it is late at once.
     pub fn misses_owner(&self, Input { mesh, reports, now, .. }: &Input<'_>, resumed_ms: u64) -> bool {
         let is_missing = |id: &PeerId| {
             reports.get(id).is_none_or(|state| state.last_ms < resumed_ms)
                 && mesh.peer(id).is_some_and(|peer| peer.health == Health::Alive)
         };
-        now.wall_ms > self.until_ms + Terms::of(mesh.settings()).heartbeat_interval_ms()
-            && self.owners.values().flatten().any(is_missing)
+        let due_ms = self.until_ms + Terms::of(mesh.settings()).heartbeat_interval_ms();
+        now.wall_ms > due_ms.min(self.since_ms + LONG_MS) && self.owners.values().flatten().any(is_missing)
     }
 
     /// Returns a doubt for each owner without two heartbeats since the mesh time `resumed_ms`. An empty one withdraws it.
@@ -134,7 +180,7 @@ impl Unwatched {
         } else {
             Cause::OwnerSilent
         };
-        let mut doubts = Vec::new();
+        let mut doubts = self.undelivered(reports);
         for (namespace, owners) in &mut self.owners {
             self.survivors.extend(
                 owners

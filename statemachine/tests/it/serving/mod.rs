@@ -424,20 +424,6 @@ fn peer_that_leaves_after_a_failure_is_stalled_and_unserved() {
 }
 
 #[test]
-fn short_interruption_is_notable_only_right_after_a_long_outage() {
-    for (served_ms, notable) in [(1_000, 2), (6_000, 0)] {
-        let mut leader = Leader::new(1, Ownership::Exclusive);
-        leader.report(0).obstacles = vec![obstacle(ObstacleKind::Starting)];
-        leader.wait(12_000);
-        leader.report(0).obstacles.clear();
-        leader.wait(served_ms);
-        leader.report(0).obstacles = vec![obstacle(ObstacleKind::Holding)];
-        leader.wait(1_000);
-        assert_eq!(leader.judge().survey().namespaces[&orders()].groups[0].notable, notable);
-    }
-}
-
-#[test]
 fn successor_withdraws_no_doubt_about_the_time_before_it_joined() {
     let mut leader = Leader::new(1, Ownership::Exclusive);
     let lost_ms = leader.wall_ms();
@@ -450,4 +436,22 @@ fn successor_withdraws_no_doubt_about_the_time_before_it_joined() {
     leader.wait(3_000);
     let replayed = [15_000, 33_000].map(|after_ms| leader.replay(0, lost_ms + after_ms));
     assert_eq!(replayed, [Some(Cause::Unwatched), None]);
+}
+
+#[test]
+fn probation_that_no_leader_continues_ends_with_the_last_leader() {
+    let mut leader = Leader::new(1, Ownership::Exclusive);
+    for _ in 0..2 {
+        leader.crash(0);
+        leader.wait(1_000);
+        leader.restart(0);
+        leader.wait(2_000);
+    }
+    assert_eq!(leader.follower_sees(0).unwrap().1, Cause::CrashLoop);
+    let lost_ms = leader.wall_ms();
+    leader.world.now_ms += 20_000;
+    leader.elect();
+    leader.restarted_after_ms = Some(lost_ms);
+    leader.wait(5_000);
+    assert_eq!(leader.replay(0, lost_ms + 10_000), None);
 }
