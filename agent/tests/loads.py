@@ -36,12 +36,15 @@ def start(service: Service, name: str, *flags: str) -> Agent:
 def start_three(service: Service) -> list[Agent]:
     """Returns agents that share 64 shards."""
     service.create(64)
+    # The rebalancer would move the same shards meanwhile.
+    service.mesh.cli("config", "set", "rebalance.newcomers=off", "--yes")
     agents = [start(service, name) for name in "abc"]
     for shard, agent in zip(range(64), cycle(agents)):
         wait_for(lambda: all(one.owner and one.status == v1.Shard.ACTIVE for one in service.shards()))
         if service.shards()[shard].owner != agent.name:
             service.admin.move_shard(v1.MoveShardRequest(namespace=service.name, shard=shard, to=agent.name))
     service.wait_for_owners(*agents)
+    service.mesh.cli("config", "set", "rebalance.newcomers=auto", "--yes")
     return agents
 
 
