@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{merge::join_ranges, observer::Input, outage::LONG_MS};
+use super::{merge::join_ranges, observer::Input};
 use crate::{
     MeshState, NamespaceId, PeerId, Revision,
     presence::{Condition, Reports, Terms},
@@ -11,6 +11,8 @@ use crate::{
 
 /// A namespace's doubts wait until only this many are left, so that they displace no other observation.
 const OWNERS_MAX: usize = 16;
+/// The time for which a heartbeat may wait at the former leader.
+const RETRY_MS: u64 = 1_000;
 
 /// The last change of a shard.
 #[derive(Debug)]
@@ -141,14 +143,14 @@ impl Unwatched {
 
     /// Returns true if a live owner has missed its first heartbeat since the mesh time `resumed_ms`.
     ///
-    /// Each election postpones its suspicion, so after a series of them it is late at once.
+    /// Each election postpones its suspicion, so it may have been silent for any time.
     pub fn misses_owner(&self, Input { mesh, reports, now, .. }: &Input<'_>, resumed_ms: u64) -> bool {
         let is_missing = |id: &PeerId| {
             reports.get(id).is_none_or(|state| state.last_ms < resumed_ms)
                 && mesh.peer(id).is_some_and(|peer| peer.health == Health::Alive)
         };
         let due_ms = self.until_ms + Terms::of(mesh.settings()).heartbeat_interval_ms();
-        now.wall_ms > due_ms.min(self.since_ms + LONG_MS) && self.owners.values().flatten().any(is_missing)
+        now.wall_ms > due_ms + RETRY_MS && self.owners.values().flatten().any(is_missing)
     }
 
     /// Returns a doubt for each owner without two heartbeats since the mesh time `resumed_ms`. An empty one withdraws it.

@@ -384,7 +384,7 @@ fn leader_admits_that_an_owner_is_late_after_an_ordinary_election() {
     let mut leader = Leader::new(2, Ownership::Exclusive);
     leader.peers.remove(&1);
     leader.elect();
-    leader.wait(1_500);
+    leader.wait(3_000);
     assert!(!leader.live.has_unheard);
     leader.wait(1_000);
     assert!(leader.live.has_unheard);
