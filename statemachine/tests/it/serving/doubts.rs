@@ -1,0 +1,262 @@
+//! Outages about which a leader has only part of the evidence, as after an election.
+
+use super::*;
+
+#[test]
+fn time_without_nodes_stays_in_doubt_only_for_an_owner_that_is_not_heard_again() {
+    let mut leader = Leader::new(2, Ownership::Exclusive);
+    let lost_ms = leader.wall_ms();
+    leader.world.now_ms += 60_000;
+    leader.peers.clear();
+    leader.elect();
+    leader.restarted_after_ms = Some(lost_ms);
+    leader.wait(1_000);
+    leader.report(0);
+    leader.wait(40_000);
+    let replayed = [0, 1].map(|peer| leader.replay(leader.shard_of(peer), lost_ms + 30_000));
+    assert_eq!(replayed, [None, Some(Cause::Unwatched)]);
+}
+
+#[test]
+fn silent_owner_stays_uncertain_while_a_lease_of_a_former_setting_may_last() {
+    let mut leader = Leader::new(1, Ownership::Exclusive);
+    leader.former_lease_ms = Some(50_000);
+    leader.peers.clear();
+    set_health(&mut leader.world, 0, Health::Suspect);
+    for (state, overdue) in [(State::Uncertain, 0), (State::Unserved, 2)] {
+        leader.wait(40_000);
+        assert_eq!(leader.overdue(), overdue);
+        assert_eq!(
+            [leader.sees(0), leader.follower_sees(0)].map(|seen| seen.unwrap().0),
+            [state; 2]
+        );
+    }
+}
+
+#[test]
+fn stall_is_critical_only_once_requests_fail_and_outranks_the_move_before_it() {
+    let mut leader = Leader::new(1, Ownership::Exclusive);
+    for (kind, time_ms, overdue) in [
+        (ObstacleKind::Starting, 1_000, 0),
+        (ObstacleKind::Stalled, 60_000, 0),
+        (ObstacleKind::Failing, 1_000, 2),
+    ] {
+        leader.report(0).obstacles = vec![obstacle(kind)];
+        leader.wait(time_ms);
+        assert_eq!((leader.sees(0).is_some(), leader.overdue()), (true, overdue));
+    }
+    leader.report(0).obstacles.clear();
+    leader.wait(10_000);
+    assert_eq!(leader.last_outage(), Some((Cause::ServiceStalled, 62)));
+}
+
+#[test]
+fn ordinary_election_is_recorded_only_for_an_owner_that_turns_out_to_be_gone() {
+    let mut leader = Leader::new(2, Ownership::Exclusive);
+    let (lost_ms, index) = (leader.wall_ms(), leader.shard_of(1));
+    leader.peers.remove(&1);
+    leader.wait(4_000);
+    leader.elect();
+    leader.wait(5_000);
+    assert_eq!(leader.versions, []);
+    set_health(&mut leader.world, 1, Health::Suspect);
+    leader.wait(1_000);
+    set_health(&mut leader.world, 1, Health::Alive);
+    let replayed = [leader.shard_of(0), index].map(|index| leader.replay(index, lost_ms));
+    assert_eq!(replayed, [None, Some(Cause::OwnerSilent)]);
+}
+
+#[test]
+fn outage_of_the_control_plane_outlasts_a_stale_heartbeat_and_continues_in_a_slow_start() {
+    let mut leader = Leader::new(1, Ownership::Exclusive);
+    leader.restarted_after_ms = Some(leader.wall_ms());
+    leader.world.now_ms += 30_000;
+    leader.elect();
+    leader.hears_retries = true;
+    leader.wait(1_000);
+    assert_eq!(leader.sees(0), Some((State::Uncertain, Cause::ControlPlaneDown, 0)));
+    let lost = Obstacle {
+        age_ms: 21_000,
+        lasted_ms: Some(21_000),
+        ..obstacle(ObstacleKind::NoLease)
+    };
+    leader.hears_retries = false;
+    leader.report(0).obstacles = vec![lost, obstacle(ObstacleKind::Starting)];
+    leader.wait(1_000);
+    assert_eq!(leader.sees(0), Some((State::Unserved, Cause::Starting, 22)));
+}
+
+#[test]
+fn long_outage_does_not_end_by_time_while_its_new_owner_is_unheard() {
+    let mut leader = Leader::new(1, Ownership::Exclusive);
+    leader.crash(0);
+    leader.wait(12_000);
+    start(&mut leader.world, 0);
+    leader.wait(8_000);
+    assert_eq!(leader.sees(0), Some((State::Uncertain, Cause::Starting, 20)));
+}
+
+#[test]
+fn new_leader_doubts_the_shards_that_a_live_owner_has_not_seen() {
+    let mut leader = Leader::new(2, Ownership::Exclusive);
+    leader.report(1).seen_revision = statemachine::Revision(1);
+    leader.elect();
+    leader.wait(PASS_MS);
+    let seen = [0, 1].map(|peer| {
+        leader
+            .sees(leader.shard_of(peer))
+            .map(|(state, cause, _)| (state, cause))
+    });
+    assert_eq!(seen, [None, Some((State::Uncertain, Cause::Starting))]);
+}
+
+#[test]
+fn silence_is_doubted_without_a_suspicion_if_other_peers_are_heard() {
+    let mut leader = Leader::new(2, Ownership::Affinity);
+    let index = leader.shard_of(1);
+    leader.peers.clear();
+    leader.wait(8_000);
+    assert_eq!(leader.sees(index), None);
+    leader.report(0);
+    leader.wait(1_000);
+    assert_eq!(leader.sees(index), Some((State::Uncertain, Cause::OwnerSilent, 9)));
+}
+
+#[test]
+fn stop_of_an_earlier_shard_is_no_outage_of_the_one_that_has_its_number() {
+    for (age_ms, cause) in [(3_000, Some(Cause::Moving)), (900_000, None)] {
+        let mut leader = Leader::new(1, Ownership::Exclusive);
+        leader.report(0).obstacles = vec![Obstacle {
+            namespace: Some(orders()),
+            shards: vec![0],
+            age_ms,
+            ..obstacle(ObstacleKind::Holding)
+        }];
+        leader.wait(1_000);
+        assert_eq!(leader.sees(0).map(|(_, cause, _)| cause), cause);
+    }
+}
+
+#[test]
+fn new_leader_continues_an_outage_whose_latest_cause_was_not_stored() {
+    let mut leader = Leader::new(1, Ownership::Exclusive);
+    leader.report(0).obstacles = vec![obstacle(ObstacleKind::Stalled)];
+    leader.wait(20_000);
+    leader.report(0).obstacles = vec![obstacle(ObstacleKind::Starting)];
+    leader.wait(1_000);
+    leader.peers.clear();
+    leader.elect();
+    leader.wait(1_000);
+    assert_eq!(leader.sees(0), Some((State::Uncertain, Cause::Starting, 22)));
+    leader.report(0);
+    leader.wait(1_000);
+    assert_eq!(leader.sees(0), None);
+}
+
+#[test]
+fn write_that_could_not_be_committed_does_not_wait_for_its_next_turn() {
+    let mut leader = Leader::new(1, Ownership::Exclusive);
+    let unwritten = leader.world.state.mesh.clone();
+    leader.report(0).obstacles = vec![obstacle(ObstacleKind::Stalled)];
+    leader.wait(2_000);
+    let now = leader.world.state.mesh.stamp();
+    assert_eq!(leader.observer.writes(&unwritten, now).len(), 0);
+    leader.observer.retry_writes();
+    assert_eq!(leader.observer.writes(&unwritten, now).len(), 1);
+}
+
+#[test]
+fn change_that_a_lost_leader_never_delivered_is_an_outage_of_the_control_plane() {
+    let mut leader = Leader::new(1, Ownership::Exclusive);
+    leader.crash(0);
+    leader.restart(0);
+    let lost_ms = leader.wall_ms();
+    leader.world.now_ms += 30_000;
+    leader.elect();
+    leader.restarted_after_ms = Some(lost_ms);
+    leader.report(0).seen_revision = statemachine::Revision(1);
+    leader.wait(1_000);
+    *leader.report(0) = Report::default();
+    leader.wait(5_000);
+    assert_eq!(
+        (leader.replay(0, lost_ms + 15_000), leader.sees(0)),
+        (Some(Cause::Undelivered), None)
+    );
+}
+
+#[test]
+fn leader_admits_that_an_owner_is_late_after_an_ordinary_election() {
+    let mut leader = Leader::new(2, Ownership::Exclusive);
+    leader.peers.remove(&1);
+    leader.elect();
+    leader.wait(3_000);
+    assert!(!leader.live.has_unheard);
+    leader.wait(1_000);
+    assert!(leader.live.has_unheard);
+    leader.report(1);
+    leader.wait(PASS_MS);
+    assert!(!leader.live.has_unheard);
+}
+
+#[test]
+fn unwatched_start_of_a_shard_that_is_gone_puts_its_owners_keys_in_doubt() {
+    for (shard, cause) in [(1, None), (7, Some(Cause::Undelivered))] {
+        let mut leader = Leader::new(1, Ownership::Exclusive);
+        let lost_ms = leader.wall_ms();
+        leader.world.now_ms += 20_000;
+        leader.elect();
+        leader.report(0).obstacles = vec![Obstacle {
+            namespace: Some(orders()),
+            shards: vec![shard],
+            age_ms: 20_000,
+            lasted_ms: Some(12_000),
+            ..obstacle(ObstacleKind::Starting)
+        }];
+        leader.wait(1_000);
+        assert_eq!(leader.replay(0, lost_ms + 5_000), cause);
+    }
+}
+
+#[test]
+fn peer_that_leaves_after_a_failure_is_stalled_and_unserved() {
+    let mut leader = Leader::new(1, Ownership::Exclusive);
+    leader.report(0).condition = Condition::Leaving;
+    leader.wait(1_000);
+    assert_eq!(leader.sees(0), Some((State::Unserved, Cause::OwnerLeft, 0)));
+    leader.report(0).obstacles = vec![obstacle(ObstacleKind::Stalled)];
+    leader.wait(3_000);
+    assert_eq!(leader.sees(0), Some((State::Unserved, Cause::ServiceStalled, 3)));
+}
+
+#[test]
+fn successor_withdraws_no_doubt_about_the_time_before_it_joined() {
+    let mut leader = Leader::new(1, Ownership::Exclusive);
+    let lost_ms = leader.wall_ms();
+    leader.world.now_ms += 30_000;
+    leader.crash(0);
+    leader.restart(0);
+    leader.world.now_ms += 6_000;
+    leader.elect();
+    (leader.leaderless_ms, leader.unsettled_ms) = (5_000, Some(lost_ms));
+    leader.wait(3_000);
+    let replayed = [15_000, 33_000].map(|after_ms| leader.replay(0, lost_ms + after_ms));
+    assert_eq!(replayed, [Some(Cause::Unwatched), None]);
+}
+
+#[test]
+fn probation_that_no_leader_continues_ends_with_the_last_leader() {
+    let mut leader = Leader::new(1, Ownership::Exclusive);
+    for _ in 0..2 {
+        leader.crash(0);
+        leader.wait(1_000);
+        leader.restart(0);
+        leader.wait(2_000);
+    }
+    assert_eq!(leader.follower_sees(0).unwrap().1, Cause::CrashLoop);
+    let lost_ms = leader.wall_ms();
+    leader.world.now_ms += 20_000;
+    leader.elect();
+    leader.restarted_after_ms = Some(lost_ms);
+    leader.wait(5_000);
+    assert_eq!(leader.replay(0, lost_ms + 10_000), None);
+}
