@@ -132,6 +132,7 @@ impl World {
             }
             Fault::Stop => {
                 instance.client.spawn(async move { member.stop().await });
+                self.workload.members[slot].told_to_stop = Some(Arc::clone(&instance.label));
                 Some(Effect::Stopping)
             }
             Fault::Freeze | Fault::Suspend => {

@@ -56,6 +56,8 @@ pub(super) struct Slot {
     starts: usize,
     /// True if the last process that had joined has left cleanly.
     has_left: bool,
+    /// The label of the last process that was told to stop.
+    pub told_to_stop: Option<Arc<str>>,
 }
 
 /// One process of a peer.
@@ -83,6 +85,7 @@ impl Slot {
             down_until: Duration::ZERO,
             starts: 0,
             has_left: false,
+            told_to_stop: None,
         }
     }
 
@@ -103,13 +106,17 @@ impl Slot {
         })
     }
 
-    /// Returns true if one of the slot's processes has joined, is not paused, and passes a test.
+    /// Returns true if the process that joined last is not paused, and passes a test. Clients know only its address.
     pub fn responds(&self, test: impl Fn(&Member) -> bool) -> bool {
-        let mut running = self.instances.iter().filter(|instance| instance.client.is_running());
-        running.any(|instance| {
-            let member = instance.program.0.lock().member.clone();
-            member.is_some_and(|member| instance.client.enter(|| test(&member)))
-        })
+        let mut newest_first = self.instances.iter().rev();
+        let joined = newest_first.find_map(|one| Some((&one.client, one.program.0.lock().member.clone()?)));
+        joined.is_some_and(|(client, member)| client.is_running() && client.enter(|| test(&member)))
+    }
+
+    /// Returns true if its last process was told to stop, and has not exited yet.
+    pub fn is_stopping(&self) -> bool {
+        let last = self.instances.last();
+        last.is_some_and(|last| self.told_to_stop.as_ref() == Some(&last.label))
     }
 
     /// Returns true from a clean exit until the next process has joined.

@@ -8,7 +8,7 @@ use parking_lot::Mutex;
 use proto::v1::GetStatusRequest;
 use statemachine::{
     MeshState,
-    record::{NamespacePhase, ShardStatus},
+    record::{NamespacePhase, Peer, ShardStatus},
 };
 
 use super::{World, keys::Key, member::Slot};
@@ -76,14 +76,17 @@ impl World {
     }
 
     pub(super) fn step_truth(&mut self) -> Result {
-        if clock::now() < self.workload.truth.next_probe {
-            return Ok(());
-        }
-        if let Some(state) = self.observer.state(self.observer.active()) {
+        let is_due = clock::now() >= self.workload.truth.next_probe;
+        if (is_due || self.has_outage_ended())
+            && let Some(state) = self.observer.state(self.observer.active())
+        {
             let keys = self.workload.evidence.keys.iter();
             let gaps = keys.filter_map(|key| self.probe_key(&state.mesh, key));
             let gaps = gaps.chain(self.probe_ranges(&state.mesh)).collect();
             self.workload.truth.record(gaps);
+        }
+        if !is_due {
+            return Ok(());
         }
         let truth = &mut self.workload.truth;
         truth.next_probe = clock::now() + PROBE_INTERVAL;
@@ -92,6 +95,21 @@ impl World {
             self.ask_status()?;
         }
         Ok(())
+    }
+
+    /// A key can be served for less than the time between two probes, before it moves again.
+    fn has_outage_ended(&self) -> bool {
+        let open = self.workload.truth.open.iter();
+        let mut long = open.filter(|(_, from)| **from + RESOLUTION <= clock::now()).peekable();
+        let Some(state) = long.peek().and_then(|_| self.observer.state(self.observer.active())) else {
+            return false;
+        };
+        long.any(|((namespace, text, _), _)| {
+            let mut keys = self.workload.evidence.keys.iter();
+            keys.any(|key| {
+                key.text == *text && key.namespace == *namespace && self.probe_key(&state.mesh, key).is_none()
+            })
+        })
     }
 
     /// Returns a gap unless the key's owner runs and grants a claim.
@@ -106,7 +124,15 @@ impl World {
         }
         let namespace = shard.and_then(|shard| mesh.namespace(&shard.id.namespace));
         let is_wanted = namespace.is_some_and(|namespace| namespace.phase == NamespacePhase::Active);
-        let must_be_reported = is_wanted && !slots.all(Slot::is_stopped);
+        // A process can be paused between its leave and its exit.
+        let has_left = |slot: &Slot| {
+            slot.is_stopping()
+                && slot
+                    .name
+                    .parse()
+                    .is_ok_and(|id| mesh.peer(&id).is_some_and(Peer::is_stopped))
+        };
+        let must_be_reported = is_wanted && !slots.all(|slot| slot.is_stopped() || has_left(slot));
         Some((Arc::clone(&key.namespace), Arc::clone(&key.text), must_be_reported))
     }
 
