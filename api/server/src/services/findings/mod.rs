@@ -232,6 +232,8 @@ impl Api {
     }
 
     /// Warns that this node lacks the peers' reports. It is a follower in the leader's place, or a new or stalled leader.
+    ///
+    /// It cannot know whether an outage in its records still lasts, so that is only a warning too.
     pub(super) fn warn_of_absent_leader(&self, status: &mut v1::Status) {
         let (live, now_ms) = (self.core.presence.live(), self.core.clock.wall_ms());
         let lacks_reports = !self.core.is_leader()
@@ -242,7 +244,12 @@ impl Api {
                 true => "the leader lacks the latest reports of peers".to_owned(),
                 false => "the leader did not respond".to_owned(),
             };
-            let detail = "this status may lack the latest outages";
+            let detail = "this status may lack the latest outages, or show some that have ended";
+            for one in &mut status.findings {
+                if [shards::UNSERVED, MASS_SILENCE].contains(&one.name.as_str()) {
+                    WARNING.clone_into(&mut one.severity);
+                }
+            }
             status.findings.push(finding(
                 "LEADER_UNREACHABLE",
                 WARNING,

@@ -12,6 +12,7 @@ use statemachine::{
 
 use super::{CRITICAL, NOTICE, WARNING, count, finding, in_namespace, in_service};
 
+pub(super) const UNSERVED: &str = "SHARDS_UNSERVED";
 /// An outage is reported for this time after its end.
 const RECENT_MS: u64 = 900_000;
 /// Each severity with the percentage and the number of failed requests from which it applies.
@@ -90,7 +91,7 @@ fn of_coverage(mesh: &MeshState, namespace: &Namespace, coverage: &Coverage, now
     let unconfirmed = |group: &Group| group.notable * u64::from(group.outage.cause == Cause::NoHeartbeats);
     let stopped = |group: &Group| group.shards * u64::from(group.outage.cause == Cause::ServiceStopped);
     [
-        report("SHARDS_UNSERVED", CRITICAL, "unserved", |group| group.overdue)
+        report(UNSERVED, CRITICAL, "unserved", |group| group.overdue)
             .or_else(|| report("SHARDS_INTERRUPTED", WARNING, "interrupted", interrupted)),
         report("SHARDS_UNCONFIRMED", WARNING, "without heartbeats", unconfirmed),
         report("SERVICE_STOPPED", NOTICE, "stopped", stopped),
