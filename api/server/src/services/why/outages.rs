@@ -1,5 +1,7 @@
 //! Replays [`statemachine::serving`] over a key's records, and joins the results into intervals.
 
+use std::iter::repeat;
+
 use proto::v1::key_timeline;
 use statemachine::{
     record::{Cause, Observations},
@@ -11,6 +13,8 @@ use crate::wire::convert;
 
 /// Maximum number of causes that are shown after an outage's first.
 const LATER_CAUSES_MAX: usize = 16;
+/// A shorter change of state is part of every round of a crash loop.
+const CHANGE_MIN_MS: u64 = 3_000;
 /// A shorter doubt is part of every move.
 const DOUBT_MIN_MS: u64 = 1_000;
 /// An owner that crashes this soon after an outage has not ended it.
@@ -56,13 +60,22 @@ impl Interval {
         self.later.len() > LATER_CAUSES_MAX
     }
 
-    /// Converts the interval. If it has too many causes, it keeps the first time of each.
+    /// Converts the interval. If it has too many causes, it keeps the first time of each, and each long change of state.
     pub(super) fn to_message(&self) -> key_timeline::Outage {
         let mut shown: Vec<&Outage> = Vec::new();
-        for next in &self.later {
-            let is_repeated = shown
-                .iter()
-                .any(|one| (one.state, one.cause) == (next.state, next.cause));
+        let runs = Vec::from_iter(self.later.chunk_by(|one, next| one.state == next.state));
+        let ends = runs
+            .iter()
+            .skip(1)
+            .map(|run| Some(run[0].since_ms))
+            .chain([self.until_ms]);
+        for (next, until_ms) in runs.iter().zip(ends).flat_map(|(run, end)| run.iter().zip(repeat(end))) {
+            let is_change = shown.last().is_some_and(|last| last.state != next.state)
+                && until_ms.is_none_or(|until_ms| until_ms >= next.since_ms + CHANGE_MIN_MS);
+            let is_repeated = !is_change
+                && shown
+                    .iter()
+                    .any(|one| (one.state, one.cause) == (next.state, next.cause));
             if shown.len() < LATER_CAUSES_MAX && !(is_repeated && self.has_too_many_causes()) {
                 shown.push(next);
             }
@@ -128,5 +141,29 @@ fn extend(intervals: &mut Vec<Interval>, at_ms: u64, outage: Option<Outage>) {
             later: Vec::new(),
             until_ms: None,
         }),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_doubt_is_not_shown_as_the_outage_before_it_when_causes_are_left_out() {
+        let mut intervals = Vec::new();
+        for (second, state) in (0..=40).zip([State::Uncertain, State::Unserved].into_iter().cycle()) {
+            let outage = Outage {
+                state,
+                cause: if second == 39 { Cause::CrashLoop } else { Cause::Starting },
+                since_ms: second * 1_000,
+                peer: None,
+                note: String::new(),
+            };
+            extend(&mut intervals, outage.since_ms, Some(outage));
+        }
+        extend(&mut intervals, 90_000, None);
+        let shown = intervals[0].to_message().later_causes;
+        let seconds = Vec::from_iter(shown.iter().map(|one| one.since.unwrap().seconds));
+        assert_eq!(seconds, [1, 2, 39, 40]);
     }
 }
