@@ -95,8 +95,14 @@ impl<'a> Facts<'a> {
         let recorded = self.of_owner(owner, at_ms).or_else(|| self.of_move(at_ms));
         // No start could be confirmed while no leader watched.
         let is_unwatched = self.running(at_ms).any(|entry| entry.cause == Cause::Unwatched);
+        // The owner's view lagged, so the shards for which it waited may have had other keys.
+        let is_undelivered = self.running(at_ms).any(|entry| entry.cause == Cause::Undelivered);
+        let is_ambiguous = |entry: &Observation| {
+            is_undelivered && self.shard.range.is_some() && matches!(entry.cause, Cause::Starting | Cause::LeasesPaused)
+        };
         let observed = self
             .running(at_ms)
+            .filter(|entry| !is_ambiguous(entry))
             .filter(|entry| !is_unwatched || entry.is_certain || entry.cause != Cause::Starting)
             .filter_map(|entry| self.of_entry(entry, owner));
         // A doubt about an owner's silence or about single keys explains less than any other cause.

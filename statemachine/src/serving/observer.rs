@@ -78,6 +78,7 @@ pub struct Live {
     /// The time of the pass.
     pub at_ms: u64,
     /// True while a live peer has not reported since a long time without a leader, or is late after any election.
+    /// It lasts 30 s at most.
     pub has_unheard: bool,
     pub(super) observed: BTreeMap<NamespaceId, Observations>,
     /// The latest heartbeats with an obstacle.
@@ -167,9 +168,9 @@ impl Observer {
         let mut entries = reader.finish(&self.meters);
         self.unwatched
             .take_if(|one| now.wall_ms.abs_diff(one.until_ms) >= ENDED_KEPT_MS);
-        (self.live.at_ms, self.live.has_unheard) = (now.wall_ms, has_unheard);
+        (self.live.at_ms, self.live.has_unheard) = (now.wall_ms, false);
         if let Some(unwatched) = &mut self.unwatched {
-            self.live.has_unheard |= unwatched.misses_owner(input, resumption.at_ms);
+            self.live.has_unheard = has_unheard || unwatched.misses_owner(input, resumption.at_ms);
             for (id, doubt) in unwatched.doubts(mesh, input.reports, resumption.at_ms) {
                 entries.entry(id).or_default().push(doubt);
             }
@@ -226,8 +227,11 @@ impl Observer {
         let (now, last) = (input.now, self.last.replace(input.now));
         if resumes {
             let lost_ms = now.wall_ms.saturating_sub(input.leaderless_ms);
-            let silent = input.mesh.peers_after(None).filter(|peer| {
-                matches!(peer.health, Health::Suspect | Health::Dead) && peer.meta.changed_wall_ms <= lost_ms
+            let silent = input.mesh.peers_after(None).filter_map(|peer| match peer.health {
+                _ if peer.meta.changed_wall_ms > lost_ms => None,
+                Health::Suspect => Some((peer.id.clone(), peer.meta.changed_wall_ms)),
+                Health::Dead => Some((peer.id.clone(), 0)),
+                Health::Unknown | Health::Alive => None,
             });
             let expired_ms = input.expired_ms();
             let is_long = expired_ms > 0 || input.was_absent || input.leaderless_ms > ELECTION_MS;
@@ -240,7 +244,7 @@ impl Observer {
                 at_ms: now.mesh_time_ms.saturating_sub(input.leaderless_ms.min(TOLERANCE_MS)),
                 unheard: is_long.then_some(down).or(self.resumption.unheard.take()),
                 until_ms: now.wall_ms + TOLERANCE_MS,
-                silent: silent.map(|peer| peer.id.clone()).collect(),
+                silent: silent.collect(),
             };
         }
         let Some(last) = last else {

@@ -13,7 +13,7 @@ pub const LONG_MS: u64 = 10_000;
 /// Outages with a shorter gap are one, unless the second is a move.
 pub(super) const GAP_MS: u64 = 1_000;
 /// No ordinary move or restart takes this long.
-const NOTABLE_MS: u64 = 5_000;
+pub(super) const NOTABLE_MS: u64 = 5_000;
 /// The time that the repair of a dead peer's shards may take.
 const REPAIR_MS: u64 = 3_000;
 

@@ -36,8 +36,8 @@ pub(super) type Entries = BTreeMap<NamespaceId, Vec<Observation>>;
 pub(super) struct Resumption {
     /// A lease that expired before this time had no leader to renew it.
     pub until_ms: u64,
-    /// The peers that an earlier leader had already found silent.
-    pub silent: BTreeSet<PeerId>,
+    /// The peers that an earlier leader had already found silent, with the times of that; 0 for a dead one.
+    pub silent: BTreeMap<PeerId, u64>,
     /// Its mesh time.
     pub at_ms: u64,
     /// Applies to each live peer until its second heartbeat, if the leases may have expired.
@@ -179,17 +179,20 @@ impl<'a> Reader<'a> {
                         self.add(namespace, obstacle, entry);
                     }
                 }
-                // It has lost its shards since.
-                (_, None) if entry.until_ms.is_some() && mesh.owned_count(&peer.id) == 0 => {
-                    for namespace in unwatched.iter().flat_map(|one| one.namespaces_of(&peer.id)) {
-                        mesh.namespace(namespace)
+                (_, None) => {
+                    let mut ids = BTreeSet::from_iter(mesh.owned_namespaces(&peer.id).map(|one| &one.id));
+                    // It may have lost its shards since.
+                    let unwatched = unwatched.filter(|_| entry.until_ms.is_some());
+                    ids.extend(
+                        unwatched
+                            .and_then(|one| one.namespaces.get(&peer.id))
                             .into_iter()
-                            .for_each(|one| self.add(one, obstacle, entry.clone()));
+                            .flatten(),
+                    );
+                    for namespace in ids.into_iter().filter_map(|id| mesh.namespace(id)) {
+                        self.add(namespace, obstacle, entry.clone());
                     }
                 }
-                (_, None) => mesh
-                    .owned_namespaces(&peer.id)
-                    .for_each(|one| self.add(one, obstacle, entry.clone())),
             }
         }
     }
@@ -307,8 +310,10 @@ impl<'a> Reader<'a> {
 
     fn cause_of(&self, peer: &PeerId, kind: &ObstacleKind, since_ms: u64, is_leased: bool) -> Cause {
         let Resumption { until_ms, silent, .. } = self.resumption;
+        // A working leader suspects a peer before its lease expires.
+        let was_silent = || silent.get(peer).is_some_and(|at_ms| *at_ms <= since_ms + TOLERANCE_MS);
         match kind {
-            ObstacleKind::NoLease if since_ms < *until_ms && !silent.contains(peer) => Cause::ControlPlaneDown,
+            ObstacleKind::NoLease if since_ms < *until_ms && !was_silent() => Cause::ControlPlaneDown,
             ObstacleKind::NoLease => Cause::LeaseExpired,
             ObstacleKind::Starting if self.input.is_paused && is_leased => Cause::LeasesPaused,
             ObstacleKind::Starting => Cause::Starting,

@@ -9,14 +9,14 @@ use statemachine_rules::is_planted;
 
 use super::{
     merge::join_ranges,
-    outage::{GAP_MS, LONG_MS, Outage, State},
+    outage::{GAP_MS, LONG_MS, NOTABLE_MS, Outage, State},
 };
 use crate::record::{Cause, HashRange, Observation, Observations, OutageStart, PastOutage};
 
 /// An owner that reports no trouble for this long has recovered.
 const PROBATION_MS: u64 = 5_000;
-/// After this time without an owner, the next one must confirm its start.
-const DOUBT_AFTER_MS: u64 = 8_000;
+/// After this time without an owner, the next one must confirm its start. A slow start is reported within 4 s.
+const DOUBT_AFTER_MS: u64 = LONG_MS - 4_000;
 
 /// The evidence that an owner serves a shard that has looked served since some time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,6 +42,8 @@ struct Track {
     was_unserved: bool,
     /// The time from which the keys have looked served.
     served_ms: Option<u64>,
+    /// The shard's epoch, while the outage is only an owner's orderly stop.
+    stopping_epoch: Option<u64>,
     /// The shard's epoch at the last failure of an owner's program.
     failed_epoch: Option<u64>,
     /// The repeated failure or the doubt that counts until an owner has proven itself. It has no keys.
@@ -85,6 +87,7 @@ impl Track {
             start,
             was_unserved: false,
             served_ms: None,
+            stopping_epoch: None,
             failed_epoch: None,
             relapse: None,
         }
@@ -116,11 +119,22 @@ impl Track {
                 || before.relapse.is_some()
                 || (is_failure && before.failed_epoch.is_some())
         };
+        // A rolling deploy can move a shard again before any pass has seen it served.
+        let is_stop = matches!(cause, Cause::Moving | Cause::OwnerLeft);
+        let is_next_stop = |before: &Self| {
+            is_stop
+                && before.stopping_epoch.is_some_and(|stopping| stopping != epoch)
+                && now_ms < before.start.since_ms + NOTABLE_MS
+        };
         let mut track = before
-            .filter(|before| !before.is_over(now_ms))
+            .filter(|before| !before.is_over(now_ms) && !is_next_stop(before))
             .filter(continues)
             .cloned()
-            .unwrap_or_else(|| Self::new(start));
+            .unwrap_or_else(|| Self {
+                stopping_epoch: Some(epoch),
+                ..Self::new(start)
+            });
+        track.stopping_epoch.take_if(|_| !is_stop);
         let is_repeated = track
             .failed_epoch
             .is_some_and(|failed| failed != epoch || track.served_ms.is_some());
@@ -135,7 +149,7 @@ impl Track {
             track.relapse.take_if(|old| old.is_certain && old.cause != cause);
         }
         match cause {
-            Cause::OwnerCrashed | Cause::OwnerLeft | Cause::OwnerSilent
+            Cause::OwnerCrashed | Cause::OwnerLeft | Cause::OwnerSilent | Cause::LeasesPaused | Cause::Moving
                 if track.start.since_ms + DOUBT_AFTER_MS <= now_ms =>
             {
                 track.relapse.get_or_insert_with(|| doubt(now_ms));
@@ -147,7 +161,8 @@ impl Track {
         if let Some(cause) = relapse.filter(|cause| track.relapse.as_ref().is_none_or(|old| *cause < old.cause)) {
             track.relapse = Some(Observation {
                 note: outage.note,
-                ..Observation::new(cause, since_ms)
+                // The outage's earlier part may have been only a doubt.
+                ..Observation::new(cause, since_ms.max(now_ms.saturating_sub(PROBATION_MS)))
             });
         }
         // Reported times vary a little with each heartbeat.
@@ -195,8 +210,11 @@ impl Tracks {
                 .clone()
                 .any(|one| matches!(one.cause, Cause::Starting | Cause::RequestsFail) && !is_relapse(one));
             let is_on_probation = relapse.is_some() && !is_obstructed;
+            // A later heartbeat does not tell when an unconfirmed start has ended.
+            let is_doubt = relapse.as_ref().is_some_and(|one| !one.is_certain);
+            let served_ms = alive_ms(first).map(|alive_ms| if is_doubt { now_ms } else { alive_ms });
             let track = Track {
-                served_ms: alive_ms(first).filter(|_| is_on_probation),
+                served_ms: served_ms.filter(|_| is_on_probation),
                 relapse: relapse.or_else(|| Some(doubt(now_ms))),
                 ..Track::new(*start)
             };

@@ -22,27 +22,6 @@ struct Change {
     keys: (u64, u64),
 }
 
-/// Returns each owner's shards that have changed since a time.
-fn changes_since(mesh: &MeshState, since_ms: u64) -> BTreeMap<(PeerId, NamespaceId), Vec<Change>> {
-    let mut changes = BTreeMap::<_, Vec<_>>::new();
-    for shard in mesh.namespaces_after(None).flat_map(|one| mesh.shards_of(&one.id)) {
-        if shard.meta.changed_wall_ms >= since_ms
-            && shard.moving.is_none()
-            && let Some((owner, range)) = shard.owner.clone().zip(mesh.range_of(shard))
-        {
-            changes
-                .entry((owner, shard.id.namespace.clone()))
-                .or_default()
-                .push(Change {
-                    revision: shard.meta.changed.revision,
-                    at_ms: shard.meta.changed_wall_ms,
-                    keys: (range.first, range.last),
-                });
-        }
-    }
-    changes
-}
-
 /// One time in which no leader lasted long enough to notice a silent peer.
 #[derive(Debug)]
 pub(super) struct Unwatched {
@@ -52,8 +31,14 @@ pub(super) struct Unwatched {
     pub until_ms: u64,
     /// False for an ordinary election, which is worth a write only if an owner is gone.
     is_long: bool,
+    /// Its start, if leases are still paused. The owners may then have had the view of a lost history.
+    paused_ms: Option<u64>,
     /// The possible owners of that time.
     owners: BTreeMap<NamespaceId, BTreeSet<PeerId>>,
+    /// The namespaces of each of those.
+    pub namespaces: BTreeMap<PeerId, Vec<NamespaceId>>,
+    /// The revision up to which changes have been read, while a later one may still be from this time.
+    read_until: Option<Revision>,
     /// The changes that may not have reached their owners. The records soon forget them, if the shards change again.
     changes: BTreeMap<(PeerId, NamespaceId), Vec<Change>>,
     /// The owners whose process of that time has reported since, with the times from which they speak.
@@ -102,43 +87,69 @@ impl Unwatched {
                     .extend(peers.iter().cloned());
             }
         }
+        let mut namespaces = BTreeMap::<_, Vec<_>>::new();
+        for (namespace, ids) in &owners {
+            for id in ids {
+                namespaces.entry(id.clone()).or_default().push(namespace.clone());
+            }
+        }
         Self {
             since_ms,
             lost_ms,
             until_ms: now.wall_ms,
             is_long,
+            paused_ms: (is_long && input.is_paused).then_some(lost_ms.min(unsettled_ms)),
             owners,
-            changes: if is_long {
-                changes_since(mesh, since_ms)
-            } else {
-                BTreeMap::new()
-            },
+            namespaces,
+            read_until: is_long.then_some(Revision(0)),
+            changes: BTreeMap::new(),
             survivors: BTreeMap::new(),
+        }
+    }
+
+    /// Reads the changes of this time. A leader that has stalled may commit some after its first pass.
+    fn read_changes(&mut self, mesh: &MeshState) {
+        let (head, times) = (mesh.position().revision, self.since_ms..=self.until_ms);
+        let Some(read) = self.read_until.filter(|read| *read < head) else {
+            return;
+        };
+        self.read_until = (mesh.stamp().wall_ms < self.until_ms).then_some(head);
+        for shard in mesh.namespaces_after(None).flat_map(|one| mesh.shards_of(&one.id)) {
+            if shard.meta.changed.revision > read
+                && times.contains(&shard.meta.changed_wall_ms)
+                && shard.moving.is_none()
+                && let Some((owner, range)) = shard.owner.clone().zip(mesh.range_of(shard))
+            {
+                let changes = self.changes.entry((owner, shard.id.namespace.clone())).or_default();
+                changes.push(Change {
+                    revision: shard.meta.changed.revision,
+                    at_ms: shard.meta.changed_wall_ms,
+                    keys: (range.first, range.last),
+                });
+            }
         }
     }
 
     /// Returns a doubt for the shards that a peer got during this time, and had not seen when it was heard again.
     fn undelivered(&self, reports: &Reports) -> Vec<(NamespaceId, Observation)> {
+        let doubt_since = |since_ms| Observation {
+            until_ms: Some(self.until_ms),
+            is_certain: false,
+            ..Observation::new(Cause::Undelivered, since_ms)
+        };
         let doubts = self.changes.iter().filter_map(|((owner, namespace), changes)| {
             let seen = reports.get(owner)?.first_seen;
             let unseen = changes.iter().filter(|change| (1..change.revision.0).contains(&seen.0));
             let mut doubt = Observation {
                 owner: Some(owner.clone()),
                 keys: unseen.clone().map(|change| change.keys).collect(),
-                until_ms: Some(self.until_ms),
-                is_certain: false,
-                ..Observation::new(Cause::Undelivered, unseen.map(|change| change.at_ms).min()?)
+                ..doubt_since(unseen.map(|change| change.at_ms).min()?)
             };
             join_ranges(&mut doubt.keys);
             Some((namespace.clone(), doubt))
         });
-        doubts.collect()
-    }
-
-    /// Returns the namespaces in which a peer may have owned shards.
-    pub fn namespaces_of(&self, peer: &PeerId) -> Vec<&NamespaceId> {
-        let owned = self.owners.iter().filter(|(_, owners)| owners.contains(peer));
-        owned.map(|(namespace, _)| namespace).collect()
+        let of_all = |namespace: &NamespaceId| Some((namespace.clone(), doubt_since(self.paused_ms?)));
+        doubts.chain(self.owners.keys().filter_map(of_all)).collect()
     }
 
     /// Returns true if a live owner has missed its first heartbeat since the mesh time `resumed_ms`.
@@ -155,6 +166,7 @@ impl Unwatched {
 
     /// Returns a doubt for each owner without two heartbeats since the mesh time `resumed_ms`. An empty one withdraws it.
     pub fn doubts(&mut self, mesh: &MeshState, reports: &Reports, resumed_ms: u64) -> Vec<(NamespaceId, Observation)> {
+        self.read_changes(mesh);
         let is_original = |peer: &&Peer| peer.joined.as_ref().is_none_or(|one| one.at.wall_ms <= self.lost_ms);
         let health = |id: &PeerId| {
             mesh.peer(id)

@@ -260,3 +260,63 @@ fn probation_that_no_leader_continues_ends_with_the_last_leader() {
     leader.wait(5_000);
     assert_eq!(leader.replay(0, lost_ms + 10_000), None);
 }
+
+#[test]
+fn long_pause_of_leases_ends_only_once_the_owner_is_heard() {
+    let mut leader = Leader::new(1, Ownership::Exclusive);
+    leader.is_paused = true;
+    leader.wait(12_000);
+    leader.is_paused = false;
+    leader.peers.clear();
+    leader.wait(2_000);
+    assert_eq!(leader.sees(0), Some((State::Uncertain, Cause::Starting, 13)));
+    leader.report(0);
+    leader.wait(PASS_MS);
+    assert_eq!(leader.sees(0), None);
+}
+
+#[test]
+fn survivor_cannot_vouch_for_an_unwatched_part_of_the_pause() {
+    for (is_paused, cause) in [(false, None), (true, Some(Cause::Undelivered))] {
+        let mut leader = Leader::new(1, Ownership::Affinity);
+        let lost_ms = leader.wall_ms();
+        leader.world.now_ms += 30_000;
+        leader.elect();
+        (leader.restarted_after_ms, leader.is_paused) = (Some(lost_ms), is_paused);
+        leader.wait(5_000);
+        assert_eq!(leader.replay(0, lost_ms + 15_000), cause);
+    }
+}
+
+#[test]
+fn suspicion_that_followed_the_end_of_a_lease_does_not_blame_the_peer() {
+    for (age_ms, cause) in [(5_000, Cause::LeaseExpired), (15_000, Cause::ControlPlaneDown)] {
+        let mut leader = Leader::new(1, Ownership::Exclusive);
+        set_health(&mut leader.world, 0, Health::Suspect);
+        leader.world.now_ms += 10_000;
+        leader.elect();
+        leader.report(0).obstacles = vec![Obstacle {
+            age_ms,
+            ..obstacle(ObstacleKind::NoLease)
+        }];
+        leader.wait(PASS_MS);
+        set_health(&mut leader.world, 0, Health::Alive);
+        assert_eq!(leader.sees(0).unwrap().1, cause);
+    }
+}
+
+#[test]
+fn change_that_a_stalled_leader_commits_after_its_first_pass_is_doubted() {
+    let mut leader = Leader::new(1, Ownership::Affinity);
+    let (lost_ms, stalled) = (leader.wall_ms(), leader.world.state.clone());
+    leader.crash(0);
+    leader.restart(0);
+    let committed = mem::replace(&mut leader.world.state, stalled);
+    leader.report(0).seen_revision = leader.world.state.mesh.position().revision;
+    leader.world.now_ms += 20_000;
+    leader.leaderless_ms = 20_000;
+    leader.wait(PASS_MS);
+    leader.world.state = committed;
+    leader.wait(3_000);
+    assert_eq!(leader.replay(0, lost_ms + 15_000), Some(Cause::Undelivered));
+}

@@ -394,6 +394,19 @@ fn move_is_an_outage_only_while_requests_wait() {
 }
 
 #[test]
+fn moves_in_a_row_do_not_add_up() {
+    let mut leader = service(2);
+    let index = leader.shard_of(0);
+    for target in [1, 0, 1] {
+        run(&mut leader.world, move_to(index, &peer_id(target)));
+        acknowledge(&mut leader, index);
+        leader.wait(2_000);
+        assert_eq!(leader.sees(index), Some((Uncertain, Cause::Moving, 2)));
+        acknowledge(&mut leader, index);
+    }
+}
+
+#[test]
 fn outage_follows_keys_through_a_split_and_not_a_reused_number() {
     let mut leader = Leader::of(elastic::running(1), 1);
     leader.report(0).obstacles = vec![of_shard(ObstacleKind::Failing, 0)];
