@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     facts::Facts,
-    observer::Live,
     outage::{Outage, State},
+    pass::Live,
 };
 use crate::{
     MeshState, NamespaceId, PeerId,

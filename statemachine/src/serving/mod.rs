@@ -10,6 +10,7 @@ mod judge;
 mod merge;
 mod observer;
 mod outage;
+mod pass;
 mod paused;
 mod reported;
 mod stored;
@@ -20,8 +21,9 @@ mod unwatched;
 pub use self::{
     facts::Facts,
     judge::{Coverage, Group, Judge, Survey},
-    observer::{Input, Live, Observer},
+    observer::Observer,
     outage::{LONG_MS, Outage, State, grace_ms},
+    pass::{Input, Live},
     traffic::Traffic,
 };
 pub use crate::record::Cause;

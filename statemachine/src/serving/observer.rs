@@ -11,16 +11,16 @@ use super::{
     judge::Judge,
     merge::{ENDED_KEPT_MS, TOLERANCE_MS, kept_around, merge},
     outage::{Outage, State},
+    pass::{Input, Live},
     paused::{paused_owners, wants_lease},
     reported::{Entries, Reader, Resumption, evidence_of, lacks},
     tracks::{Evidence, Sighting, Tracks, is_relapse, remember},
-    traffic::{Meters, Traffic},
+    traffic::Meters,
     unwatched::Unwatched,
 };
 use crate::{
     MeshState, NamespaceId, ObserveServing, Revision, Stamp,
-    presence::{ObstacleKind, PeersAhead, Reports},
-    record::{Cause, Health, Namespace, Observation, Observations, Ownership, PastOutage, Shard, ShardId},
+    record::{Cause, Health, Namespace, Observation, Observations, Ownership, PastOutage, ShardId},
 };
 
 /// No ordinary election takes longer.
@@ -34,75 +34,6 @@ const FLAPPING_GAP_MS: u64 = 8_000;
 const WRITE_BURST: u64 = 8;
 /// Maximum number of writes per pass.
 const WRITES_MAX: usize = 16;
-
-/// The leader's knowledge in one pass.
-#[derive(Debug, Clone, Copy)]
-pub struct Input<'a> {
-    /// The state.
-    pub mesh: &'a MeshState,
-    /// The latest heartbeats.
-    pub reports: &'a Reports,
-    /// The peers that are ahead of this cluster.
-    pub ahead: &'a PeersAhead,
-    /// True during the pause of leases.
-    pub is_paused: bool,
-    /// The longest lease that a peer may hold. It exceeds the setting for a while after that is lowered.
-    pub longest_lease_ms: u64,
-    /// The length of a time without a working leader that has ended since the last pass, or 0.
-    pub leaderless_ms: u64,
-    /// True if this node has just started, or was just paused.
-    pub was_absent: bool,
-    /// The wall time since which no leader has lasted. After a restart, that of the last commit before.
-    pub unsettled_ms: u64,
-    /// The time.
-    pub now: Stamp,
-}
-
-impl Input<'_> {
-    /// Returns the part of the time without a leader in which no peer had a lease.
-    fn expired_ms(&self) -> u64 {
-        self.leaderless_ms.saturating_sub(self.longest_lease_ms)
-    }
-
-    /// Converts a recent mesh time of this leader.
-    pub(super) fn wall_ms_of(&self, mesh_time_ms: u64) -> u64 {
-        self.now
-            .wall_ms
-            .saturating_sub(self.now.mesh_time_ms.saturating_sub(mesh_time_ms))
-    }
-}
-
-/// The result of the leader's last pass. Unlike the replicated records, it is neither delayed nor shortened.
-#[derive(Debug, Default, Clone)]
-pub struct Live {
-    /// The time of the pass.
-    pub at_ms: u64,
-    /// True while a live peer has not reported since a long time without a leader, or is late after any election.
-    /// It lasts 30 s at most.
-    pub has_unheard: bool,
-    pub(super) observed: BTreeMap<NamespaceId, Observations>,
-    /// The latest heartbeats with an obstacle.
-    obstructed: Reports,
-    /// The requests of each service whose peers count them.
-    pub traffic: BTreeMap<String, Traffic>,
-}
-
-impl Live {
-    /// Returns the owner's words for the work that a shard's move waits for.
-    #[must_use]
-    pub fn blocker(&self, shard: &Shard) -> Option<&str> {
-        let mut obstacles = self.obstructed.get(shard.owner.as_ref()?)?.report.obstacles.iter();
-        let blocker = obstacles.find(|one| {
-            matches!(one.kind, ObstacleKind::Draining | ObstacleKind::Holding)
-                && one.lasted_ms.is_none()
-                && one.namespace.as_ref().is_none_or(|id| *id == shard.id.namespace)
-                && (one.shards.is_empty() || one.shards.contains(&shard.id.index))
-        });
-        blocker
-            .map(|one| one.detail.as_str())
-            .filter(|detail| !detail.is_empty())
-    }
-}
 
 /// The leader's memory of one namespace, beside its observations.
 #[derive(Debug, Default)]

@@ -1,6 +1,6 @@
 //! The owners that the pause of leases keeps from serving. One with a keeping lease reports its unstarted shards itself.
 
-use super::observer::Input;
+use super::pass::Input;
 use crate::{
     PeerId,
     record::{Health, Namespace, Peer},

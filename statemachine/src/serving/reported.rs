@@ -6,7 +6,7 @@ use statemachine_rules::is_planted;
 
 use super::{
     merge::{TOLERANCE_MS, join_ranges},
-    observer::Input,
+    pass::Input,
     tracks::Evidence,
     traffic::Meters,
     unwatched::Unwatched,

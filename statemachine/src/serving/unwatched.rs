@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{merge::join_ranges, observer::Input};
+use super::{merge::join_ranges, pass::Input};
 use crate::{
     MeshState, NamespaceId, PeerId, Revision,
     presence::{Condition, Reports, Terms},
