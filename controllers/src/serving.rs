@@ -26,6 +26,10 @@ const PAUSE_MAX: Duration = Duration::from_secs(2);
 const STALL_MIN: Duration = Duration::from_secs(1);
 /// The most revisions that are searched for the last commit before a restart.
 const SEARCHED_MAX: usize = 1_000;
+/// A new leader records the time before it within this time.
+const FIRST_WRITE_MS: u64 = 1_000;
+/// A longer time between two commits is taken for a quiet mesh.
+const UNRECORDED_MAX_MS: u64 = 60_000;
 
 /// Returns the wall time of the last commit before a time, or that time if the history does not tell.
 fn last_commit_before(view: &View, at_ms: u64) -> u64 {
@@ -106,8 +110,13 @@ impl Controller for Serving {
         let mut observer = mem::take(&mut self.observer);
         let observe = move || {
             let mut unsettled_ms = now.wall_ms.saturating_sub(unsettled_for_ms);
+            let mut unrecorded_ms = unsettled_ms;
             if unsettled.is_some_and(|gap| gap.is_first) && observer.resumes_after(leaderless_ms) {
                 unsettled_ms = last_commit_before(&view, unsettled_ms);
+                let earlier_ms = last_commit_before(&view, unsettled_ms.saturating_sub(FIRST_WRITE_MS));
+                if earlier_ms + UNRECORDED_MAX_MS >= unsettled_ms {
+                    unrecorded_ms = earlier_ms;
+                }
             }
             let (mesh, began) = (&view.state().mesh, Instant::now());
             let live = observer.observe(&Input {
@@ -119,6 +128,7 @@ impl Controller for Serving {
                 leaderless_ms,
                 was_absent: gap.is_some_and(|gap| gap.is_first) || unsettled.is_some_and(|gap| gap.has_pause),
                 unsettled_ms,
+                unrecorded_ms,
                 now,
             });
             (observer.writes(mesh, now), observer, live, began.elapsed())

@@ -10,7 +10,7 @@ use super::{
     LEVEL,
     judge::Judge,
     merge::{ENDED_KEPT_MS, TOLERANCE_MS, kept_around, merge},
-    outage::{Outage, State},
+    outage::{GAP_MS, NOTABLE_MS, Outage, State},
     pass::{Input, Live},
     paused::{paused_owners, wants_lease},
     reported::{Entries, Reader, Resumption, evidence_of, lacks},
@@ -43,6 +43,8 @@ struct Memory {
     tracks: Tracks,
     /// The repeated failures of the last pass. They are results, so the next pass does not judge by them.
     relapses: Vec<Observation>,
+    /// The mesh time until which it counts as recovering.
+    recovered_ms: u64,
     /// The mesh time before which its record is not written again.
     next_write_ms: u64,
     /// The mesh time at which its writes would have ended at the slow pace.
@@ -111,6 +113,7 @@ impl Observer {
         self.resumption = resumption;
         self.resumption.unheard.take_if(|_| !has_unheard);
         self.update_tracks(input, sightings);
+        self.update_recovering(now);
         self.live.clone()
     }
 
@@ -166,7 +169,7 @@ impl Observer {
             });
             let expired_ms = input.expired_ms();
             let is_long = expired_ms > 0 || input.was_absent || input.leaderless_ms > ELECTION_MS;
-            self.unwatched = Some(Unwatched::new(input, is_long));
+            let unwatched = self.unwatched.insert(Unwatched::new(input, is_long));
             let down = Observation {
                 is_certain: expired_ms > 0,
                 ..Observation::new(Cause::ControlPlaneDown, now.wall_ms.saturating_sub(expired_ms))
@@ -174,6 +177,7 @@ impl Observer {
             self.resumption = Resumption {
                 at_ms: now.mesh_time_ms.saturating_sub(input.leaderless_ms.min(TOLERANCE_MS)),
                 unheard: is_long.then_some(down).or(self.resumption.unheard.take()),
+                since_ms: unwatched.since_ms,
                 until_ms: now.wall_ms + TOLERANCE_MS,
                 silent: silent.collect(),
             };
@@ -350,6 +354,24 @@ impl Observer {
             sightings.entry(shard.id.namespace.clone()).or_default().push(sighting);
         }
         sightings
+    }
+
+    /// Keeps a warning until any outage that has followed is old enough for its own.
+    fn update_recovering(&mut self, now: Stamp) {
+        self.live.recovering.clear();
+        for (id, memory) in &mut self.namespaces {
+            let starts = self.live.observed.get(id).into_iter().flat_map(|one| &one.starts);
+            let since_ms = starts.map(|start| start.since_ms).min();
+            if since_ms.is_some_and(|since_ms| now.wall_ms >= since_ms + NOTABLE_MS) {
+                memory.recovered_ms = now.mesh_time_ms + NOTABLE_MS + GAP_MS;
+            }
+            let unwatched = self.unwatched.as_ref().zip(since_ms);
+            if now.mesh_time_ms < memory.recovered_ms
+                || unwatched.is_some_and(|(one, at_ms)| one.may_hide_start(id, at_ms))
+            {
+                self.live.recovering.insert(id.clone());
+            }
+        }
     }
 
     fn update_tracks(&mut self, input: &Input<'_>, mut sightings: BTreeMap<NamespaceId, Vec<Sighting>>) {

@@ -1,6 +1,6 @@
 //! The input and the result of one pass of the leader.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use super::traffic::Traffic;
 use crate::{
@@ -28,6 +28,8 @@ pub struct Input<'a> {
     pub was_absent: bool,
     /// The wall time since which no leader has lasted. After a restart, that of the last commit before.
     pub unsettled_ms: u64,
+    /// Like that, but before the last commits. Their leader may not have lasted until its first observations.
+    pub unrecorded_ms: u64,
     /// The time.
     pub now: Stamp,
 }
@@ -54,6 +56,8 @@ pub struct Live {
     /// True while a live peer has not reported since a long time without a leader, or is late after any election.
     /// It lasts 30 s at most.
     pub has_unheard: bool,
+    /// The namespaces whose warning must not end yet. An outage that looks new may continue an earlier one.
+    pub recovering: BTreeSet<NamespaceId>,
     pub(super) observed: BTreeMap<NamespaceId, Observations>,
     /// The latest heartbeats with an obstacle.
     pub(super) obstructed: Reports,

@@ -34,6 +34,8 @@ pub(super) type Entries = BTreeMap<NamespaceId, Vec<Observation>>;
 /// The last time from which this leader could grant leases.
 #[derive(Debug, Default)]
 pub(super) struct Resumption {
+    /// An earlier leader has seen what ended before this time.
+    pub since_ms: u64,
     /// A lease that expired before this time had no leader to renew it.
     pub until_ms: u64,
     /// The peers that an earlier leader had already found silent, with the times of that; 0 for a dead one.
@@ -378,10 +380,12 @@ impl<'a> Reader<'a> {
             let shard = self.input.mesh.numbered(&namespace.id, *index);
             shard.is_none_or(|shard| shard.meta.created_wall_ms > entry.since_ms + TOLERANCE_MS)
         };
-        let was_unwatched = entry.until_ms.is_some() && entry.since_ms + TOLERANCE_MS < self.resumption.until_ms;
+        let was_unwatched =
+            entry.until_ms > Some(self.resumption.since_ms) && entry.since_ms + TOLERANCE_MS < self.resumption.until_ms;
         if obstacle.kind == ObstacleKind::Starting && was_unwatched && obstacle.shards.iter().any(is_replaced) {
             self.entries.entry(namespace.id.clone()).or_default().push(Observation {
                 cause: Cause::Undelivered,
+                since_ms: entry.since_ms.max(self.resumption.since_ms),
                 is_certain: false,
                 ..entry.clone()
             });

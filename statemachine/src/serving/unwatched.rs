@@ -2,7 +2,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{merge::join_ranges, pass::Input};
+use super::{
+    merge::{TOLERANCE_MS, join_ranges},
+    pass::Input,
+};
 use crate::{
     MeshState, NamespaceId, PeerId, Revision,
     presence::{Condition, Reports, Terms},
@@ -25,7 +28,9 @@ struct Change {
 /// One time in which no leader lasted long enough to notice a silent peer.
 #[derive(Debug)]
 pub(super) struct Unwatched {
-    since_ms: u64,
+    pub since_ms: u64,
+    /// The start of the doubts about owners. See [`Input::unrecorded_ms`].
+    doubted_ms: u64,
     /// The time at which the last leader was lost. A process that has joined since is a successor.
     pub lost_ms: u64,
     pub until_ms: u64,
@@ -95,6 +100,7 @@ impl Unwatched {
         }
         Self {
             since_ms,
+            doubted_ms: since_ms.min(input.unrecorded_ms),
             lost_ms,
             until_ms: now.wall_ms,
             is_long,
@@ -152,6 +158,11 @@ impl Unwatched {
         doubts.chain(self.owners.keys().filter_map(of_all)).collect()
     }
 
+    /// Returns true if an outage that was first seen at a time may have begun during this one.
+    pub fn may_hide_start(&self, namespace: &NamespaceId, seen_ms: u64) -> bool {
+        self.is_long && seen_ms <= self.until_ms + TOLERANCE_MS && self.owners.contains_key(namespace)
+    }
+
     /// Returns true if a live owner has missed its first heartbeat since the mesh time `resumed_ms`.
     ///
     /// Each election postpones its suspicion, so it may have been silent for any time.
@@ -186,7 +197,10 @@ impl Unwatched {
                 .peer(id)
                 .and_then(|peer| peer.joined.as_ref())
                 .filter(|_| self.is_long);
-            joined.map_or(0, |one| one.at.wall_ms).max(self.since_ms)
+            let joined_ms = joined.map(|one| one.at.wall_ms);
+            joined_ms
+                .filter(|at_ms| *at_ms > self.since_ms)
+                .unwrap_or(self.doubted_ms)
         };
         let is_gone = |id: &PeerId| health(id) != Health::Alive && !mesh.peer(id).is_some_and(Peer::is_stopped);
         let cause = if self.is_long {
@@ -215,7 +229,7 @@ impl Unwatched {
                     owner: Some(id.clone()),
                     until_ms: Some(until_ms),
                     is_certain: false,
-                    ..Observation::new(cause, self.since_ms)
+                    ..Observation::new(cause, self.doubted_ms)
                 };
                 doubts.push((namespace.clone(), doubt));
             }

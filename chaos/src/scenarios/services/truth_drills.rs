@@ -17,8 +17,8 @@ const OUTAGES: [(Fault, u64); 5] = [
 ];
 /// An outage of this length would be critical.
 const STOP_LASTS: Duration = Duration::from_secs(12);
-/// The time in which the peers report that they serve again.
-const RECOVERY_SETTLES: Duration = Duration::from_secs(3);
+/// The time in which the peers report that they serve again, and the outage's warning ends.
+const RECOVERY_SETTLES: Duration = Duration::from_secs(9);
 
 impl World {
     /// Takes all peers of the last service away, or all nodes.

@@ -205,6 +205,7 @@ fn unwatched_start_of_a_shard_that_is_gone_puts_its_owners_keys_in_doubt() {
         let lost_ms = leader.wall_ms();
         leader.world.now_ms += 20_000;
         leader.elect();
+        leader.unsettled_ms = Some(lost_ms);
         leader.report(0).obstacles = vec![Obstacle {
             namespace: Some(orders()),
             shards: vec![shard],
@@ -319,4 +320,44 @@ fn change_that_a_stalled_leader_commits_after_its_first_pass_is_doubted() {
     leader.world.state = committed;
     leader.wait(3_000);
     assert_eq!(leader.replay(0, lost_ms + 15_000), Some(Cause::Undelivered));
+}
+
+#[test]
+fn doubt_about_a_lost_owner_reaches_back_past_a_leader_that_recorded_nothing() {
+    let mut leader = Leader::new(2, Ownership::Exclusive);
+    let lost_ms = leader.wall_ms();
+    leader.world.now_ms += 60_000;
+    leader.peers.remove(&1);
+    leader.elect();
+    (leader.unrecorded_ms, leader.restarted_after_ms) = (Some(lost_ms), Some(lost_ms + 30_000));
+    leader.wait(3_000);
+    let replayed = [0, 1].map(|peer| leader.replay(leader.shard_of(peer), lost_ms + 10_000));
+    assert_eq!(replayed, [None, Some(Cause::Unwatched)]);
+}
+
+#[test]
+fn only_a_long_outage_leaves_its_namespace_recovering() {
+    for (length_ms, expected) in [(4_000, [false, false]), (6_000, [true, false])] {
+        let mut leader = Leader::new(1, Ownership::Exclusive);
+        leader.report(0).obstacles = vec![obstacle(ObstacleKind::Stalled)];
+        leader.wait(length_ms);
+        leader.report(0).obstacles.clear();
+        let is_recovering = [5_500, PASS_MS].map(|time_ms| {
+            leader.wait(time_ms);
+            leader.live.recovering.contains(&orders())
+        });
+        assert_eq!((is_recovering, leader.sees(0)), (expected, None));
+    }
+}
+
+#[test]
+fn outage_that_may_have_begun_without_a_leader_counts_at_once() {
+    for (leaderless_ms, is_recovering) in [(1_000, false), (6_000, true)] {
+        let mut leader = Leader::new(1, Ownership::Exclusive);
+        leader.elect();
+        leader.leaderless_ms = leaderless_ms;
+        leader.report(0).obstacles = vec![obstacle(ObstacleKind::Starting)];
+        leader.wait(1_000);
+        assert_eq!(leader.live.recovering.contains(&orders()), is_recovering);
+    }
 }

@@ -37,6 +37,7 @@ struct Leader {
     leaderless_ms: u64,
     restarted_after_ms: Option<u64>,
     unsettled_ms: Option<u64>,
+    unrecorded_ms: Option<u64>,
     /// The error of its wall clock.
     skew_ms: i64,
     /// Each version of the record that it has written.
@@ -113,6 +114,7 @@ impl Leader {
                     .take()
                     .or(self.unsettled_ms)
                     .unwrap_or(now.wall_ms),
+                unrecorded_ms: self.unrecorded_ms.unwrap_or(now.wall_ms),
                 now,
             });
             for write in self.observer.writes(&self.world.state.mesh, now) {

@@ -13,6 +13,7 @@ use statemachine::{
 use super::{CRITICAL, NOTICE, WARNING, count, finding, in_namespace, in_service};
 
 pub(super) const UNSERVED: &str = "SHARDS_UNSERVED";
+const INTERRUPTED: &str = "SHARDS_INTERRUPTED";
 /// An outage is reported for this time after its end.
 const RECENT_MS: u64 = 900_000;
 /// Each severity with the percentage and the number of failed requests from which it applies.
@@ -29,6 +30,9 @@ pub(super) fn findings(mesh: &MeshState, survey: &Survey, live: Option<&Live>) -
         let id = &namespace.id;
         let coverage = survey.namespaces.get(id);
         let present = coverage.map(|coverage| of_coverage(mesh, namespace, coverage, now_ms));
+        let [outage, unconfirmed, stopped] = present.unwrap_or_default();
+        let is_recovering = stopped.is_none() && live.is_some_and(|live| live.recovering.contains(id));
+        let outage = outage.or_else(|| is_recovering.then(|| of_recovery(namespace)));
         if let Some(group) = coverage.and_then(|coverage| coverage.groups.iter().find(|group| takes_no_requests(group)))
         {
             unserved.insert(namespace.service_name(), (namespace, &group.outage));
@@ -42,7 +46,7 @@ pub(super) fn findings(mesh: &MeshState, survey: &Survey, live: Option<&Live>) -
             let hint = "run `mesh peers list`: the copies spread again once the missing zone has live peers";
             finding("ZONES_CROWDED", WARNING, summary, &detail, hint)
         });
-        let all = present.unwrap_or_default().into_iter().chain([past, crowded]).flatten();
+        let all = [outage, unconfirmed, stopped, past, crowded].into_iter().flatten();
         found.extend(all.map(|one| in_namespace(one, namespace)));
     }
     let traffic = live.into_iter().flat_map(|live| &live.traffic);
@@ -92,10 +96,16 @@ fn of_coverage(mesh: &MeshState, namespace: &Namespace, coverage: &Coverage, now
     let stopped = |group: &Group| group.shards * u64::from(group.outage.cause == Cause::ServiceStopped);
     [
         report(UNSERVED, CRITICAL, "unserved", |group| group.overdue)
-            .or_else(|| report("SHARDS_INTERRUPTED", WARNING, "interrupted", interrupted)),
+            .or_else(|| report(INTERRUPTED, WARNING, "interrupted", interrupted)),
         report("SHARDS_UNCONFIRMED", WARNING, "without heartbeats", unconfirmed),
         report("SERVICE_STOPPED", NOTICE, "stopped", stopped),
     ]
+}
+
+fn of_recovery(namespace: &Namespace) -> Finding {
+    let summary = format!("keys of {} were interrupted a moment ago", namespace.id);
+    let detail = "their owners need a few seconds to report any further trouble";
+    finding(INTERRUPTED, WARNING, summary, detail, "run `mesh status` again")
 }
 
 /// Returns the next step for a cause.
