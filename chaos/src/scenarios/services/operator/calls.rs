@@ -22,6 +22,13 @@ const PATIENCE: Duration = Duration::from_secs(10);
 
 /// Sends a request until the mesh accepts or refuses it. All attempts share one idempotency key.
 pub(super) fn submit<M: Method>(world: &mut World, request: &M::Request) -> Result<api_client::Result<M::Response>> {
+    let spares_nodes = world.workload.spares_nodes;
+    let response = repeat::<M>(world, request);
+    world.workload.spares_nodes = spares_nodes;
+    response
+}
+
+fn repeat<M: Method>(world: &mut World, request: &M::Request) -> Result<api_client::Result<M::Response>> {
     let end = clock::now() + EFFECT_TIMEOUT;
     let mut request = request.clone();
     if let Some(key) = M::key(&mut request) {
@@ -47,6 +54,10 @@ pub(super) fn submit<M: Method>(world: &mut World, request: &M::Request) -> Resu
         }
         if clock::now() >= end {
             return Err(format!("{} keeps failing: {error}", M::PATH).into());
+        }
+        // One fault after the other can keep a cluster down for any time.
+        if clock::now() + EFFECT_TIMEOUT / 2 >= end {
+            world.calm_nodes()?;
         }
         world.advance(RETRY_PAUSE)?;
     }
