@@ -6,8 +6,8 @@ use super::outage::{GAP_MS, Outage, State};
 use crate::{
     presence::Terms,
     record::{
-        Cause, HashRange, Health, MoveStep, Namespace, NamespacePhase, Observation, Observations, Ownership, Peer,
-        Settings, Shard, ShardStatus,
+        Cause, HashRange, Health, MoveStep, Namespace, NamespacePhase, Observation, Observations, OutageStart,
+        Ownership, Peer, Settings, Shard, ShardStatus,
     },
 };
 
@@ -60,8 +60,12 @@ impl<'a> Facts<'a> {
             None => self.found(State::Unserved, Cause::NoOwner, self.shard.meta.created_wall_ms),
             Some(owner) => self.of_owned(owner, at_ms)?,
         };
-        let first_ms = self.first_start_ms().filter(|_| outage.state != State::Stopped);
-        outage.since_ms = first_ms.unwrap_or(outage.since_ms).min(at_ms);
+        // The leader's next pass decides whether it continues that start.
+        let is_open = |start: &OutageStart| outage.may_end_doubt(start.cause) && at_ms < outage.since_ms + GAP_MS;
+        let first = self
+            .first_start()
+            .filter(|start| outage.state != State::Stopped && !is_open(start));
+        outage.since_ms = first.map_or(outage.since_ms, |start| start.since_ms).min(at_ms);
         Some(outage)
     }
 
@@ -227,11 +231,13 @@ impl<'a> Facts<'a> {
         let heard_ms = owner.meta.changed_wall_ms.saturating_sub(waited_ms);
         (
             heard_ms,
-            self.first_start_ms().unwrap_or(heard_ms).saturating_add(terms.lease_ms),
+            self.first_start()
+                .map_or(heard_ms, |start| start.since_ms)
+                .saturating_add(terms.lease_ms),
         )
     }
 
-    fn first_start_ms(&self) -> Option<u64> {
+    fn first_start(&self) -> Option<&'a OutageStart> {
         self.observed?.start_of(self.range())
     }
 

@@ -25,6 +25,8 @@ use crate::{
 
 /// No ordinary election takes longer.
 const ELECTION_MS: u64 = 3_000;
+/// The time for which a namespace counts as recovering after a notable outage.
+const RECOVERY_MS: u64 = NOTABLE_MS + GAP_MS;
 /// Only the shards of a peer whose view is older than this are compared with that view.
 const VIEW_LAG_MS: u64 = 4_000;
 /// The shortest time between two writes of a namespace's record.
@@ -74,7 +76,7 @@ impl Observer {
     pub fn observe(&mut self, input: &Input<'_>) -> Live {
         let Input { mesh, now, .. } = *input;
         self.follow_time(input);
-        self.follow_namespaces(mesh, now.wall_ms);
+        self.follow_namespaces(mesh, now);
         let aged = self.aged_revision(input);
         let resumption = mem::take(&mut self.resumption);
         let mut reader = Reader::new(input, &resumption);
@@ -222,7 +224,7 @@ impl Observer {
     }
 
     /// Forgets deleted namespaces, and continues from the stored records of the others.
-    fn follow_namespaces(&mut self, mesh: &MeshState, now_ms: u64) {
+    fn follow_namespaces(&mut self, mesh: &MeshState, now: Stamp) {
         let created = |id: &NamespaceId| mesh.namespace(id).map(|one| one.meta.created.revision);
         self.namespaces.retain(|id, memory| created(id) == Some(memory.created));
         self.live.observed.retain(|id, _| self.namespaces.contains_key(id));
@@ -241,8 +243,11 @@ impl Observer {
                 Memory {
                     created: namespace.meta.created.revision,
                     tracks: stored
-                        .map(|stored| Tracks::inherit(stored, alive_ms, now_ms))
+                        .map(|stored| Tracks::inherit(stored, alive_ms, now.wall_ms))
                         .unwrap_or_default(),
+                    recovered_ms: stored
+                        .filter(|stored| stored.has_notable_within(RECOVERY_MS, now.wall_ms))
+                        .map_or(0, |_| now.mesh_time_ms + RECOVERY_MS),
                     ..Memory::default()
                 }
             });
@@ -363,7 +368,7 @@ impl Observer {
             let starts = self.live.observed.get(id).into_iter().flat_map(|one| &one.starts);
             let since_ms = starts.map(|start| start.since_ms).min();
             if since_ms.is_some_and(|since_ms| now.wall_ms >= since_ms + NOTABLE_MS) {
-                memory.recovered_ms = now.mesh_time_ms + NOTABLE_MS + GAP_MS;
+                memory.recovered_ms = now.mesh_time_ms + RECOVERY_MS;
             }
             let unwatched = self.unwatched.as_ref().zip(since_ms);
             if now.mesh_time_ms < memory.recovered_ms

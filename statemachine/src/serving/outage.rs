@@ -55,6 +55,13 @@ impl Outage {
         (self.state, self.cause) == (State::Uncertain, Cause::RequestsFail)
     }
 
+    /// Returns true if it may be the first real outage after a doubt with this cause, in which owners often still serve.
+    pub(super) fn may_end_doubt(&self, first: Cause) -> bool {
+        matches!(first, Cause::OwnerSilent | Cause::LeasesPaused)
+            && self.state == State::Unserved
+            && self.cause != Cause::OwnerSilent
+    }
+
     /// Returns true if it deserves at least a warning.
     #[must_use]
     pub fn is_notable(&self, settings: &Settings, now_ms: u64) -> bool {

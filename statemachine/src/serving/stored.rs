@@ -2,7 +2,7 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
-use super::outage::LONG_MS;
+use super::outage::{LONG_MS, NOTABLE_MS};
 use crate::{
     NamespaceId,
     record::{Cause, Observation, Observations},
@@ -41,6 +41,16 @@ impl Observations {
                 ..entry.clone()
             }));
         joined
+    }
+
+    /// Returns true if an outage that was long enough for a warning has lasted into the recent time.
+    pub(super) fn has_notable_within(&self, recent_ms: u64, now_ms: u64) -> bool {
+        self.entries.iter().any(|entry| {
+            let until_ms = entry.until_ms.unwrap_or(now_ms);
+            !matches!(entry.cause, Cause::Draining | Cause::ServiceStopped)
+                && entry.since_ms + NOTABLE_MS <= until_ms
+                && until_ms.abs_diff(now_ms) < recent_ms
+        })
     }
 
     /// Returns the record to write, or `None` if `stored` tells enough. Forgetting an ended entry needs no write.

@@ -158,6 +158,9 @@ impl Track {
             Cause::Starting if now_ms < since_ms + PROBATION_MS => {}
             _ => drop(track.relapse.take_if(|old| !old.is_certain)),
         }
+        if !track.was_unserved && outage.may_end_doubt(track.start.cause) {
+            track.start = start;
+        }
         if let Some(cause) = relapse.filter(|cause| track.relapse.as_ref().is_none_or(|old| *cause < old.cause)) {
             track.relapse = Some(Observation {
                 note: outage.note,

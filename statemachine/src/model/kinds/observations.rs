@@ -199,10 +199,10 @@ impl Observations {
 
     /// Returns the start of the running outage of a range.
     #[must_use]
-    pub fn start_of(&self, range: HashRange) -> Option<u64> {
+    pub fn start_of(&self, range: HashRange) -> Option<&OutageStart> {
         let next = self
             .starts
             .get(self.starts.partition_point(|start| start.keys.1 < range.first))?;
-        (next.keys.0 <= range.last).then_some(next.since_ms)
+        (next.keys.0 <= range.last).then_some(next)
     }
 }

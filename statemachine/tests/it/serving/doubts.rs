@@ -361,3 +361,31 @@ fn outage_that_may_have_begun_without_a_leader_counts_at_once() {
         assert_eq!(leader.live.recovering.contains(&orders()), is_recovering);
     }
 }
+
+#[test]
+fn recovery_outlasts_an_election() {
+    for (after_ms, is_recovering) in [(2_000, true), (7_000, false)] {
+        let mut leader = Leader::new(1, Ownership::Exclusive);
+        leader.report(0).obstacles = vec![obstacle(ObstacleKind::Stalled)];
+        leader.wait(6_000);
+        leader.report(0).obstacles.clear();
+        leader.wait(after_ms);
+        leader.elect();
+        leader.wait(1_000);
+        assert_eq!(leader.live.recovering.contains(&orders()), is_recovering);
+    }
+}
+
+#[test]
+fn silence_ages_a_later_crash_only_if_the_owner_could_not_serve() {
+    for (ownership, overdue) in [(Ownership::Affinity, 0), (Ownership::Exclusive, 2)] {
+        let mut leader = Leader::new(1, ownership);
+        leader.peers.clear();
+        set_health(&mut leader.world, 0, Health::Suspect);
+        leader.wait(20_000);
+        leader.crash(0);
+        assert_eq!(leader.overdue(), 0);
+        leader.wait(2_000);
+        assert_eq!(leader.overdue(), overdue);
+    }
+}
