@@ -72,6 +72,10 @@ pub(super) struct Instance {
     recorder: Recorder,
 }
 
+fn address_of(host: Host) -> String {
+    format!("{host}:443")
+}
+
 impl Slot {
     /// Returns an empty slot. Every third one is in a distant region.
     pub fn new(service: &str, number: u8) -> Self {
@@ -106,11 +110,15 @@ impl Slot {
         })
     }
 
-    /// Returns true if the process that joined last is not paused, and passes a test. Clients know only its address.
-    pub fn responds(&self, test: impl Fn(&Member) -> bool) -> bool {
-        let mut newest_first = self.instances.iter().rev();
-        let joined = newest_first.find_map(|one| Some((&one.client, one.program.0.lock().member.clone()?)));
-        joined.is_some_and(|(client, member)| client.is_running() && client.enter(|| test(&member)))
+    /// Returns true if the process at the peer's address in `mesh` has joined, is not paused, and passes a test.
+    pub fn responds(&self, mesh: &statemachine::MeshState, test: impl Fn(&Member) -> bool) -> bool {
+        let peer = self.name.parse().ok().and_then(|id| mesh.peer(&id));
+        let is_addressed = |host: Host| peer.is_some_and(|peer| peer.spec.endpoints.contains(&address_of(host)));
+        let mut running = self.instances.iter().filter(|instance| instance.client.is_running());
+        running.any(|Instance { program, client, .. }| {
+            let member = program.0.lock().member.clone();
+            member.is_some_and(|member| client.enter(|| test(&member))) && is_addressed(client.host)
+        })
     }
 
     /// Returns true if its last process was told to stop, and has not exited yet.
@@ -251,7 +259,7 @@ impl World {
         let keys = self.workload.evidence.keys.iter().filter(|key| *key.service == service);
         let rng = StdRng::seed_from_u64(self.rng.random());
         let program = Program::new(rng, keys.cloned().collect(), resizing.unwrap_or(Resizing::Restart));
-        let join = Peer::join(service, format!("{host}:443"))
+        let join = Peer::join(service, address_of(host))
             .name(name)
             .timeout(self.workload.lease_max + JOIN_MARGIN)
             .restart_wait(RESTART_DELAY * u32::from(index % 3 == 1))

@@ -119,7 +119,7 @@ impl World {
         let owner = shard.and_then(|shard| shard.owner.as_ref());
         let is_owner = |slot: &&Slot| owner.is_some_and(|owner| owner.as_str() == slot.name);
         let owner = slots.clone().find(is_owner);
-        if owner.is_some_and(|slot| slot.responds(|member| member.claim_in(&key.namespace, key).is_some())) {
+        if owner.is_some_and(|slot| slot.responds(mesh, |member| member.claim_in(&key.namespace, key).is_some())) {
             return None;
         }
         let namespace = shard.and_then(|shard| mesh.namespace(&shard.id.namespace));
@@ -148,7 +148,7 @@ impl World {
                 .iter()
                 .filter(|slot| slot.service == request.service)
             {
-                if slot.responds(|_| true) {
+                if slot.responds(mesh, |_| true) {
                     let served = slot.shards().into_keys().filter(|key| *key.namespace == request.id);
                     let served = Vec::from_iter(served.map(|key| key.shard));
                     unserved.retain(|shard| {

@@ -82,7 +82,8 @@ impl World {
 
     fn wait_until_joined(&mut self, slot: usize) -> Result {
         self.run_until(PHASE_TIMEOUT, "a peer to join", |world| {
-            world.workload.members[slot].responds(|_| true)
+            let state = world.observer.state(world.observer.active());
+            state.is_some_and(|state| world.workload.members[slot].responds(&state.mesh, |_| true))
         })
     }
 }
