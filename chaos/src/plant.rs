@@ -108,6 +108,7 @@ pub const ALL: &[Plant] = &[
     Plant::new("services", "forgotten-observations", "`mesh why` ignores what the leader has observed."),
     Plant::new("services", "alarming-move", "A shard counts as unserved as soon as a move stops it."),
     Plant::new("services", "alarming-stop", "A service that was stopped on purpose counts as unserved."),
+    Plant::new("services --regions", "unawaited-suspicion", "A leader that regains the mesh lease ignores the suspicions in its log."),
     Plant::new("services --regions", "keep-in-old-field", "A keeping lease is sent as a full lease."),
     Plant::new("services --regions", "keep-starts-shards", "A peer starts shards under a keeping lease."),
     Plant::new("services --regions", "keep-unlisted-shard", "A peer keeps a shard that its new view does not give it."),

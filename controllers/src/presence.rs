@@ -36,7 +36,7 @@ const BATCHES_MAX: usize = 4;
 pub(crate) struct Presence {
     heartbeats: HeartbeatTracker,
     next: Instant,
-    /// True if the local state includes all commits of earlier leaders and all proposals of this one.
+    /// True if the local state includes all commits of earlier leaders and of this one.
     is_current: bool,
     /// The leadership in which the table began, and the mesh time of the last check. Unlike timers, that counts suspends.
     checked: Option<(Option<ServingPeriod>, u64)>,
@@ -86,7 +86,10 @@ impl Presence {
             }
             .into(),
         };
+        self.heartbeats.set_proposing(true);
         let committed = node.handle.propose(request, node.deadline()).await?;
+        // A refusal may not have passed through the log.
+        self.heartbeats.set_proposing(committed.unit().is_none());
         let why = match committed.unit().map(|recorded| &recorded.unit.outcome) {
             Some(Outcome::Applied { changes, events: _ }) => {
                 self.heartbeats.record_applied(changes);
@@ -132,6 +135,11 @@ impl Controller for Presence {
             return Ok(PassOutcome::Again(wait));
         }
         self.next = Instant::now() + CHECK_INTERVAL;
+        // A leader can lose and regain the mesh lease within one term, while a suspicion waits in its log. Death counts
+        // from that entry's time, so no lease may be granted before a later entry is committed. A freeze refuses both.
+        if self.heartbeats.has_forgotten_proposal() && !node.handle.view().state().mesh.is_frozen() {
+            self.propose(node, &[]).await?;
+        }
         // The state must be current, because it determines if a peer has been suspect long enough to be dead.
         let view = match self.is_current {
             true => node.handle.view(),

@@ -31,6 +31,8 @@ struct Inner {
     /// `Some` while this node leads.
     table: Option<Table>,
     mass_silence: Option<MassSilence>,
+    /// True while the outcome of this node's last health transitions is unknown. It outlasts the table.
+    is_proposing: bool,
     /// True while this leader is short of CPU time.
     is_strained: bool,
     /// The peers that have reported that they are about to stop. Reading the set removes outdated entries.
@@ -307,6 +309,16 @@ impl HeartbeatTracker {
             (None, None) | (Some(_), Some(_)) => {}
         }
         findings
+    }
+
+    pub(super) fn set_proposing(&self, is_proposing: bool) {
+        self.0.lock().is_proposing = is_proposing;
+    }
+
+    /// Returns true if a suspicion may still be committed, although the table that knew of it is gone.
+    pub(super) fn has_forgotten_proposal(&self) -> bool {
+        let inner = self.0.lock();
+        inner.is_proposing && inner.table.is_none() && !statemachine::is_planted("unawaited-suspicion")
     }
 
     /// Forgets all heartbeats, when this node stops leading.

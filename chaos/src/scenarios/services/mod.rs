@@ -89,6 +89,7 @@ pub fn run(seed: u64, options: Options) -> Result<Outcome> {
         world.deploy_service()?;
         drill = world.sicken_leader()?;
         if options.regions {
+            world.delay_suspicion()?;
             operator::automatic::drill(&mut world, seed)?;
         }
         world.begin_faults(&plan)?;

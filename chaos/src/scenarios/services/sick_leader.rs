@@ -1,13 +1,15 @@
-//! The drill for a leader that half works, while nothing else fails.
+//! The drills for a leader that half works, while nothing else fails.
 
 use std::time::Duration;
 
+use harness::truth::FaultClass;
 use rand::seq::IndexedRandom;
 use statemachine::{presence::ReplicatedHealth, record::ShardStatus};
 
 use super::{World, evidence::OPEN, faults::Fault, keys::Key};
 use crate::world::{Result, clock, findings::Findings, layout::Host};
 
+const SECOND: Duration = Duration::from_secs(1);
 /// Longer than the default lease.
 const SICKNESS_LASTS: Duration = Duration::from_secs(11);
 const REPLACED_WITHIN: Duration = Duration::from_secs(5);
@@ -48,6 +50,44 @@ impl World {
         }
         self.end_effect(effect)?;
         Ok(findings)
+    }
+
+    /// Keeps a suspicion in the leader's log, while that leader loses and regains the mesh lease.
+    ///
+    /// The peer is heard in between. A lease from that time would outlast its death, which `one-owner` notices.
+    pub(super) fn delay_suspicion(&mut self) -> Result {
+        self.wait_until_all_served()?;
+        let (began, active) = (clock::now(), self.observer.active());
+        let ((leader, before), nodes) = (self.leader(active)?, self.layout.nodes(active));
+        let slot = self.workload.members.iter().position(|one| !one.shards().is_empty());
+        let peer = [self.workload.members[slot.ok_or("no peer has a shard")?].host];
+        let servers = self.layout.servers();
+        self.cut(&peer, &servers);
+        self.advance(2 * SECOND)?;
+        // The remaining majority confirms the leader, but commits nothing without its disk.
+        let mut effects = Vec::from_iter(self.hit_node(Fault::HungDisk, leader));
+        for node in nodes.iter().filter(|node| **node != leader).take(nodes.len() / 2) {
+            effects.extend(self.hit_node(Fault::NodeFreeze, *node));
+        }
+        self.advance(2 * SECOND)?;
+        self.cut(
+            &nodes,
+            &Vec::from_iter(servers.iter().copied().filter(|host| !nodes.contains(host))),
+        );
+        let has_lapsed = self.wait_for(15 * SECOND, |world| !world.observer.is_serving(active))?;
+        self.heal()?;
+        let has_resumed = self.wait_for(5 * SECOND, |world| world.observer.is_serving(active))?;
+        self.advance(4 * SECOND)?;
+        // Another node may have taken over.
+        if has_lapsed && has_resumed && self.leader(active).is_ok_and(|(_, now)| now.term == before.term) {
+            self.count_fault("delayed-suspicion", true);
+        }
+        self.cut(&peer, &servers);
+        effects.into_iter().try_for_each(|effect| self.end_effect(effect))?;
+        self.advance(SICKNESS_LASTS)?;
+        self.heal()?;
+        self.record_fault("delayed-suspicion", FaultClass::Network, None, began..clock::now());
+        self.wait_until_all_served()
     }
 
     fn is_claimed(&self, key: &Key) -> bool {
