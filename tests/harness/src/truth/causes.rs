@@ -37,7 +37,8 @@ impl FaultClass {
         match self {
             Self::Death => &["owner_crashed", "crash_loop", "owner_silent"],
             Self::Silence => &["owner_silent", "lease_expired", "owner_unreachable", "service_stalled"],
-            Self::StaleView => &["lease_expired", "starting", "moving"],
+            // A peer counts as silent once its view has lacked the loss of a shard for one lease.
+            Self::StaleView => &["lease_expired", "starting", "moving", "owner_silent"],
             Self::Application => &[
                 "starting",
                 "start_failed",
