@@ -97,8 +97,9 @@ impl<'a> Facts<'a> {
 
     fn of_owned(&self, owner: &Peer, at_ms: u64) -> Option<Outage> {
         let recorded = self.of_owner(owner, at_ms).or_else(|| self.of_move(at_ms));
-        // No start could be confirmed while no leader watched.
-        let is_unwatched = self.running(at_ms).any(|entry| entry.cause == Cause::Unwatched);
+        // No start could be confirmed while no leader watched, or without an owner that runs.
+        let is_explained = self.running(at_ms).any(|entry| entry.cause == Cause::Unwatched)
+            || recorded.as_ref().is_some_and(|one| one.state == State::Unserved);
         // The owner's view lagged, so the shards for which it waited may have had other keys.
         let is_undelivered = self.running(at_ms).any(|entry| entry.cause == Cause::Undelivered);
         let is_ambiguous = |entry: &Observation| {
@@ -107,7 +108,7 @@ impl<'a> Facts<'a> {
         let observed = self
             .running(at_ms)
             .filter(|entry| !is_ambiguous(entry))
-            .filter(|entry| !is_unwatched || entry.is_certain || entry.cause != Cause::Starting)
+            .filter(|entry| !is_explained || entry.is_certain || entry.cause != Cause::Starting)
             .filter_map(|entry| self.of_entry(entry, owner));
         // A doubt about an owner's silence or about single keys explains less than any other cause.
         let (doubts, observed): (Vec<_>, Vec<_>) =
@@ -157,7 +158,7 @@ impl<'a> Facts<'a> {
                 // The leader knows of leases that are longer than the present setting, or are from a lost history.
                 let is_doubted = self
                     .running(at_ms)
-                    .any(|entry| matches!(entry.cause, Cause::OwnerSilent | Cause::LeasesPaused));
+                    .any(|entry| matches!(entry.cause, Cause::OwnerSilent | Cause::LeasesPaused | Cause::Unwatched));
                 let has_expired = owner.health == Health::Dead || (at_ms >= expiry_ms && !is_doubted);
                 match has_expired && self.namespace.ownership == Ownership::Exclusive {
                     true => self.found(State::Unserved, Cause::OwnerSilent, heard_ms),

@@ -236,10 +236,9 @@ impl Observer {
                 (owner.health == Health::Alive).then_some(owner.meta.changed_wall_ms.max(shard.meta.changed_wall_ms))
             };
             self.namespaces.entry(id.clone()).or_insert_with(|| {
-                let stored = mesh.observations(id);
-                self.live
-                    .observed
-                    .extend(stored.map(|stored| (id.clone(), Observations::clone(stored))));
+                let inherited = mesh.observations(id).map(|stored| stored.inherited_at(mesh.position()));
+                self.live.observed.extend(inherited.map(|one| (id.clone(), one)));
+                let stored = self.live.observed.get(id);
                 Memory {
                     created: namespace.meta.created.revision,
                     tracks: stored

@@ -184,7 +184,6 @@ impl<'a> Reader<'a> {
                 (_, None) => {
                     let mut ids = BTreeSet::from_iter(mesh.owned_namespaces(&peer.id).map(|one| &one.id));
                     // It may have lost its shards since.
-                    let unwatched = unwatched.filter(|_| entry.until_ms.is_some());
                     ids.extend(
                         unwatched
                             .and_then(|one| one.namespaces.get(&peer.id))

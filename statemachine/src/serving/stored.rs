@@ -4,7 +4,7 @@ use std::{cmp::Reverse, collections::BTreeMap};
 
 use super::outage::{LONG_MS, NOTABLE_MS};
 use crate::{
-    NamespaceId,
+    NamespaceId, Position,
     record::{Cause, Observation, Observations},
 };
 
@@ -41,6 +41,18 @@ impl Observations {
                 ..entry.clone()
             }));
         joined
+    }
+
+    /// Returns what a new leader continues. The outages of another timeline may have ended in a lost history.
+    pub(super) fn inherited_at(&self, position: Position) -> Self {
+        let mut inherited = self.clone();
+        if self.meta.changed.timeline != position.timeline {
+            inherited.starts.clear();
+            for entry in inherited.entries.iter_mut().filter(|entry| entry.owner.is_some()) {
+                entry.is_certain &= entry.until_ms.is_some();
+            }
+        }
+        inherited
     }
 
     /// Returns true if an outage that was long enough for a warning has lasted into the recent time.

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::{
     merge::{TOLERANCE_MS, join_ranges},
     pass::Input,
+    tracks::is_relapse,
 };
 use crate::{
     MeshState, NamespaceId, PeerId, Revision,
@@ -36,8 +37,9 @@ pub(super) struct Unwatched {
     pub until_ms: u64,
     /// False for an ordinary election, which is worth a write only if an owner is gone.
     is_long: bool,
-    /// Its start, if leases are still paused. The owners may then have had the view of a lost history.
-    paused_ms: Option<u64>,
+    /// The namespaces for which no survivor can speak, with the start of this time. Some of their starts were
+    /// unconfirmed, or leases are paused, so that owners may have had the view of a lost history.
+    unconfirmed: Vec<(NamespaceId, u64)>,
     /// The possible owners of that time.
     owners: BTreeMap<NamespaceId, BTreeSet<PeerId>>,
     /// The namespaces of each of those.
@@ -68,11 +70,11 @@ impl Unwatched {
             .saturating_sub(mesh.settings().presence_suspect_after_ms);
         let (mut owners, mut dead) = (BTreeMap::<_, BTreeSet<_>>::new(), BTreeMap::<_, Vec<_>>::new());
         for peer in mesh.peers_after(None) {
-            // A short-lived leader may have suspected it, and not have recorded its doubts.
-            let from_ms = if is_long && peer.health == Health::Suspect {
-                since_ms
-            } else {
-                lost_ms
+            // A short-lived leader may have found it suspect or dead, and not have recorded its doubts.
+            let from_ms = match peer.health {
+                Health::Suspect if is_long => since_ms,
+                Health::Dead if is_long && !peer.is_stopped() => lost_ms.min(input.unrecorded_ms),
+                _ => lost_ms,
             };
             let has_changed = peer.joined.is_some() && peer.meta.changed_wall_ms > from_ms;
             if let Some(service) = peer.service().filter(|_| has_changed && peer.health == Health::Dead) {
@@ -98,13 +100,18 @@ impl Unwatched {
                 namespaces.entry(id.clone()).or_default().push(namespace.clone());
             }
         }
+        let unconfirmed = owners.keys().filter(|id| {
+            let mut stored = mesh.observations(id).into_iter().flat_map(|one| &one.entries);
+            is_long
+                && (input.is_paused || stored.any(|one| is_relapse(one) && !one.is_certain && one.until_ms.is_none()))
+        });
         Self {
             since_ms,
             doubted_ms: since_ms.min(input.unrecorded_ms),
             lost_ms,
             until_ms: now.wall_ms,
             is_long,
-            paused_ms: (is_long && input.is_paused).then_some(lost_ms.min(unsettled_ms)),
+            unconfirmed: unconfirmed.map(|id| (id.clone(), lost_ms.min(unsettled_ms))).collect(),
             owners,
             namespaces,
             read_until: is_long.then_some(Revision(0)),
@@ -154,8 +161,11 @@ impl Unwatched {
             join_ranges(&mut doubt.keys);
             Some((namespace.clone(), doubt))
         });
-        let of_all = |namespace: &NamespaceId| Some((namespace.clone(), doubt_since(self.paused_ms?)));
-        doubts.chain(self.owners.keys().filter_map(of_all)).collect()
+        let of_all = self
+            .unconfirmed
+            .iter()
+            .map(|(id, since_ms)| (id.clone(), doubt_since(*since_ms)));
+        doubts.chain(of_all).collect()
     }
 
     /// Returns true if an outage that was first seen at a time may have begun during this one.
