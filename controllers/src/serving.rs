@@ -27,7 +27,7 @@ const STALL_MIN: Duration = Duration::from_secs(1);
 /// The most revisions that are searched for the last commit before a restart.
 const SEARCHED_MAX: usize = 1_000;
 /// A new leader records the time before it within this time.
-const FIRST_WRITE_MS: u64 = 1_000;
+const FIRST_WRITE_MS: u64 = 5_000;
 /// A longer time between two commits is taken for a quiet mesh.
 const UNRECORDED_MAX_MS: u64 = 60_000;
 
