@@ -154,7 +154,11 @@ mod tests {
         for (second, state) in (0..=40).zip([State::Uncertain, State::Unserved].into_iter().cycle()) {
             let outage = Outage {
                 state,
-                cause: if second == 39 { Cause::CrashLoop } else { Cause::Starting },
+                cause: if second == 39 {
+                    Cause::CrashLoop
+                } else {
+                    Cause::Starting
+                },
                 since_ms: second * 1_000,
                 peer: None,
                 note: String::new(),
