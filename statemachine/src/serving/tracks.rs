@@ -15,8 +15,9 @@ use crate::record::{Cause, HashRange, Observation, Observations, OutageStart, Pa
 
 /// An owner that reports no trouble for this long has recovered.
 const PROBATION_MS: u64 = 5_000;
-/// After this time without an owner, the next one must confirm its start. A slow start is reported within 4 s.
-const DOUBT_AFTER_MS: u64 = LONG_MS - 4_000;
+/// After this time without an owner, the next one must confirm its start. That doubt then shares a write with the
+/// outage's start.
+const DOUBT_AFTER_MS: u64 = 8_000;
 
 /// The evidence that an owner serves a shard that has looked served since some time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
