@@ -45,7 +45,11 @@ async def test_lost_lease_has_a_cause_and_is_repeated_after_its_end(
             wire.errors["heartbeat"] = "unavailable"
             await sleep(69.75)
             wire.errors.clear()
-        await sleep(9)
+        seen = wire.heartbeats[-1].seen_revision
+        await sleep(4)
+        wire.put(owned(9))
+        await sleep(5)
+        assert wire.heartbeats[-1].obstacles[-1].seen_revision == seen < wire.heartbeats[-1].seen_revision
         assert reported(wire) == ("STALLED [] lasted 70, " if cause == "paused" else "") + "NO_LEASE [] lasted 60"
         assert cause in wire.heartbeats[-1].obstacles[-1].detail
         await sleep(5)

@@ -115,6 +115,8 @@ pub struct Obstacle {
     pub lasted_ms: Option<u64>,
     /// The peer's words; at most [`FAILURE_CHARS_MAX`] characters.
     pub detail: String,
+    /// The revision that the peer had seen at its start; 0 if unknown.
+    pub seen_revision: Revision,
 }
 
 /// The data that a peer reports with a heartbeat.

@@ -13,7 +13,7 @@ use super::{
 };
 use crate::{
     NamespaceId, PeerId, Revision,
-    presence::{Condition, FAILURE_CHARS_MAX, HeartbeatState, Obstacle, ObstacleKind, ShardCall, Terms},
+    presence::{Condition, FAILURE_CHARS_MAX, HeartbeatState, Obstacle, ObstacleKind, ShardCall},
     record::{Cause, Health, MoveStep, Namespace, Observation, Ownership, Peer, Shard, ShardId},
 };
 
@@ -329,7 +329,7 @@ impl<'a> Reader<'a> {
     fn add(&mut self, namespace: &Namespace, obstacle: &Obstacle, entry: Observation) {
         let mesh = self.input.mesh;
         if entry.cause == Cause::ControlPlaneDown {
-            self.doubt_last_changes(namespace, &entry);
+            self.doubt_unseen_changes(namespace, obstacle.seen_revision, &entry);
         }
         if obstacle.kind == ObstacleKind::NoLease && namespace.ownership == Ownership::Affinity {
             return self.add_unstarted(namespace, &entry);
@@ -391,24 +391,20 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// A peer may not have learnt of the shards that it got just before the control plane went down.
-    fn doubt_last_changes(&mut self, namespace: &Namespace, lost: &Observation) {
-        let mesh = self.input.mesh;
-        let Some(owner) = lost.owner.as_ref().and_then(|id| mesh.peer(id)) else {
-            return;
+    /// Doubts the shards that a peer had got, but not yet seen, when the control plane went down.
+    fn doubt_unseen_changes(&mut self, namespace: &Namespace, seen: Revision, lost: &Observation) {
+        let since_ms = |Shard { meta, moving, .. }: &Shard| {
+            let is_unseen = (1..meta.changed.revision.0).contains(&seen.0) && meta.changed_wall_ms < lost.since_ms;
+            (is_unseen && moving.is_none()).then_some(meta.changed_wall_ms)
         };
-        let lease_ms = Terms::of(mesh.settings())
-            .with_lease(owner.recovery().lease_ms)
-            .lease_ms;
-        let last = lost.since_ms.saturating_sub(lease_ms + REPORTED_AFTER_MS)..lost.since_ms;
-        let since_ms = |shard: &Shard| {
-            Some(shard.meta.changed_wall_ms).filter(|at_ms| shard.moving.is_none() && last.contains(at_ms))
-        };
-        if let Some(doubt) = self.doubt_starts(&owner.id, namespace, since_ms) {
-            (doubt.cause, doubt.until_ms) = (
-                Cause::Undelivered,
-                lost.until_ms.filter(|_| !needs_lease(namespace)).or(Some(last.end)),
-            );
+        if let Some(owner) = &lost.owner
+            && let Some(doubt) = self.doubt_starts(owner, namespace, since_ms)
+        {
+            doubt.cause = Cause::Undelivered;
+            doubt.until_ms = lost
+                .until_ms
+                .filter(|_| !needs_lease(namespace))
+                .or(Some(lost.since_ms));
         }
     }
 

@@ -81,6 +81,7 @@ struct Episode {
     since: Instant,
     until: Option<Instant>,
     detail: String,
+    seen_revision: u64,
     /// The time of the first answered heartbeat after its end.
     delivered_at: Option<Instant>,
 }
@@ -112,6 +113,8 @@ pub(super) struct Obstacles {
     streaks: BTreeMap<Subject, Streak>,
     last_success: Option<Instant>,
     last_delivery: Option<Instant>,
+    /// That of the last heartbeat, answered or not.
+    pub(super) seen_revision: u64,
 }
 
 impl Obstacles {
@@ -121,6 +124,7 @@ impl Obstacles {
             since,
             until: None,
             detail: shorten(detail),
+            seen_revision: self.seen_revision,
             delivered_at: None,
         });
     }
@@ -331,6 +335,7 @@ impl Obstacles {
                     age: (now - episode.since).try_into().ok(),
                     lasted: episode.until.and_then(|until| (until - episode.since).try_into().ok()),
                     detail: episode.detail.clone(),
+                    seen_revision: episode.seen_revision,
                 };
                 entries.push((episode, entry));
             }

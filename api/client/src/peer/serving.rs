@@ -246,7 +246,7 @@ impl Serving {
     /// Adds the recorded load, the obstacles and the failures to a heartbeat.
     pub(super) fn fill_heartbeat(&self, request: &mut HeartbeatRequest, core: &Core) {
         self.table.read().fill_load(request, core);
-        request.obstacles = self.report_obstacles(core);
+        request.obstacles = self.report_obstacles(core, request.seen_revision);
         request.failures = self.table.write().failures.report(|shard| core.numbers_of(shard));
     }
 }

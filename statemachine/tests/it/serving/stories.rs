@@ -117,6 +117,7 @@ fn crash_loop_that_ended_before_the_leader_was_lost_hides_no_later_cause() {
     leader.elect();
     leader.report(0).obstacles = vec![Obstacle {
         age_ms: 20_000,
+        seen_revision: Revision(1),
         ..obstacle(ObstacleKind::NoLease)
     }];
     leader.wait(1_000);
@@ -272,22 +273,26 @@ fn pause_of_leases_spares_an_owner_with_a_keeping_lease() {
 }
 
 #[test]
-fn shard_that_changed_just_before_an_outage_of_the_control_plane_is_doubted() {
-    let mut leader = service(2);
-    leader.crash(0);
-    leader.restart(0);
-    let lost_ms = leader.wall_ms();
-    leader.world.now_ms += 30_000;
-    leader.elect();
-    for peer in [0, 1] {
-        leader.report(peer).obstacles = vec![Obstacle {
-            age_ms: 20_000,
-            ..obstacle(ObstacleKind::NoLease)
-        }];
+fn change_just_before_an_outage_of_the_control_plane_is_doubted_unless_its_owner_saw_it() {
+    for (has_seen, cause) in [(false, Some(Cause::Undelivered)), (true, None)] {
+        let mut leader = service(2);
+        let before = leader.world.state.mesh.position().revision;
+        leader.crash(0);
+        leader.restart(0);
+        let (lost_ms, after) = (leader.wall_ms(), leader.world.state.mesh.position().revision);
+        leader.world.now_ms += 30_000;
+        leader.elect();
+        for peer in [0, 1] {
+            leader.report(peer).obstacles = vec![Obstacle {
+                age_ms: 20_000,
+                seen_revision: if has_seen { after } else { before },
+                ..obstacle(ObstacleKind::NoLease)
+            }];
+        }
+        leader.wait(1_000);
+        let replayed = [0, 1].map(|peer| leader.replay(leader.shard_of(peer), lost_ms + 5_000));
+        assert_eq!(replayed, [cause, None]);
     }
-    leader.wait(1_000);
-    let replayed = [0, 1].map(|peer| leader.replay(leader.shard_of(peer), lost_ms + 5_000));
-    assert_eq!(replayed, [Some(Cause::Undelivered), None]);
 }
 
 #[test]

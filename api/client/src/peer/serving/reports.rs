@@ -72,7 +72,7 @@ impl Serving {
     }
 
     /// Returns a heartbeat's obstacles. They cover every shard that the peer should serve and does not.
-    pub(super) fn report_obstacles(&self, core: &Core) -> Vec<Obstacle> {
+    pub(super) fn report_obstacles(&self, core: &Core, seen_revision: u64) -> Vec<Obstacle> {
         let detail = match core.may_start() {
             true => "an earlier request, stop or preparation is still running",
             false => "it waits for a lease or a current view",
@@ -88,6 +88,7 @@ impl Serving {
                 // It has never served. One obstacle of all shards also outlasts their splits.
                 obstacles.begin(Subject::Service(Kind::Starting), now, detail);
             }
+            obstacles.seen_revision = seen_revision;
             obstacles.report(now)
         })
     }

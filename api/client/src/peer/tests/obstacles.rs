@@ -65,6 +65,8 @@ async fn lost_lease_has_a_cause_and_is_repeated_after_its_end() {
     mesh.state().heartbeat_error = None;
     sleep(s(9)).await;
     assert_eq!(reported(&mesh), "NoLease [] lasted 60");
+    let heartbeat = mesh.state().last_heartbeat.clone();
+    assert!((1..=heartbeat.seen_revision).contains(&heartbeat.obstacles[0].seen_revision));
     sleep(s(5)).await;
     member.stop().await.unwrap();
     assert_eq!(

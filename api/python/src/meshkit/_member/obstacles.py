@@ -58,7 +58,8 @@ _STALL = Subject(v1.Obstacle.STALLED)
 class _Episode:
     subject: Subject
     since: float
-    detail: str
+    seen_revision: int
+    detail: str = ""
     until: float = math.inf
     delivered_at: float = math.inf
     """The time of the first answered heartbeat after its end."""
@@ -92,10 +93,12 @@ class Obstacles:
         self._last_success = -math.inf
         self._last_delivery = clock()
         self._waiting: set[ShardKey] = set()
+        self.seen_revision = 0
+        """That of the last heartbeat, answered or not."""
 
     def begin(self, subject: Subject, detail: str = "", since: float = math.inf) -> None:
         """Begins an obstacle, by default now. One that has begun only gets the new detail."""
-        episode = self._open.setdefault(subject, _Episode(subject, min(since, self._clock()), ""))
+        episode = self._open.setdefault(subject, _Episode(subject, min(since, self._clock()), self.seen_revision))
         episode.detail = detail[:_DETAIL_CHARS_MAX]
 
     def end(self, subject: Subject, at: float = math.inf) -> None:
@@ -220,6 +223,7 @@ class Obstacles:
                         age=duration(now - episode.since),
                         lasted=duration(episode.until - episode.since) if episode.until <= now else None,
                         detail=episode.detail,
+                        seen_revision=episode.seen_revision,
                     )
                     entries.append((episode, entry))
         return [entry for _, entry in entries]

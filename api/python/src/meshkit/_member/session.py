@@ -265,6 +265,7 @@ class Session:
             failures=self._shared.callbacks.failures.report(core.shards.successors),
             obstacles=self._report_obstacles(),
         )
+        self._obstacles.seen_revision = action.seen_revision
         self._shared.claims.fill_load(request, core.shards.shard_epoch)
         handing_over = request.condition == v1.Presence.HANDING_OVER
         sent = self._now()
