@@ -31,10 +31,14 @@ const FIRST_WRITE_MS: u64 = 5_000;
 /// A longer time between two commits is taken for a quiet mesh.
 const UNRECORDED_MAX_MS: u64 = 60_000;
 
+fn wall_ms_of(view: &View, revision: Revision) -> Option<u64> {
+    Some(view.unit(revision).ok()??.unit.stamp.wall_ms)
+}
+
 /// Returns the wall time of the last commit before a time, or that time if the history does not tell.
 fn last_commit_before(view: &View, at_ms: u64) -> u64 {
     let revisions = (1..=view.position().revision.0).rev().take(SEARCHED_MAX);
-    let mut times = revisions.map_while(|revision| Some(view.unit(Revision(revision)).ok()??.unit.stamp.wall_ms));
+    let mut times = revisions.map_while(|revision| wall_ms_of(view, Revision(revision)));
     times.find(|wall_ms| *wall_ms < at_ms).unwrap_or(at_ms)
 }
 
@@ -111,7 +115,8 @@ impl Controller for Serving {
         let observe = move || {
             let mut unsettled_ms = now.wall_ms.saturating_sub(unsettled_for_ms);
             let mut unrecorded_ms = unsettled_ms;
-            if unsettled.is_some_and(|gap| gap.is_first) && observer.resumes_after(leaderless_ms) {
+            let resumes = observer.resumes_after(leaderless_ms);
+            if resumes && unsettled.is_some_and(|gap| gap.is_first) {
                 unsettled_ms = last_commit_before(&view, unsettled_ms);
                 let earlier_ms = last_commit_before(&view, unsettled_ms.saturating_sub(FIRST_WRITE_MS));
                 if earlier_ms + UNRECORDED_MAX_MS >= unsettled_ms {
@@ -119,11 +124,13 @@ impl Controller for Serving {
                 }
             }
             let (mesh, began) = (&view.state().mesh, Instant::now());
+            let cut = mesh.last_cut().filter(|_| resumes);
             let live = observer.observe(&Input {
                 mesh,
                 reports: &reports,
                 ahead: &heartbeats.peers_ahead(),
                 is_paused: heartbeats.are_leases_paused(),
+                cut_ms: cut.and_then(|cut| wall_ms_of(&view, cut.fork.next())),
                 longest_lease_ms,
                 leaderless_ms,
                 was_absent: gap.is_some_and(|gap| gap.is_first) || unsettled.is_some_and(|gap| gap.has_pause),

@@ -72,7 +72,7 @@ pub struct Observer {
 
 impl Observer {
     /// Runs one pass. It reads every namespace and heartbeat, but only the shards that may have an outage.
-    /// The first pass after a long time without a leader reads all shards.
+    /// The first pass after a time without a leader reads all shards.
     pub fn observe(&mut self, input: &Input<'_>) -> Live {
         let Input { mesh, now, .. } = *input;
         self.follow_time(input);

@@ -20,6 +20,8 @@ pub struct Input<'a> {
     pub ahead: &'a PeersAhead,
     /// True during the pause of leases.
     pub is_paused: bool,
+    /// The wall time at which history was last cut, if this pass ends a time without observations.
+    pub cut_ms: Option<u64>,
     /// The longest lease that a peer may hold. It exceeds the setting for a while after that is lowered.
     pub longest_lease_ms: u64,
     /// The length of a time without a working leader that has ended since the last pass, or 0.

@@ -38,7 +38,7 @@ pub(super) struct Unwatched {
     /// False for an ordinary election, which is worth a write only if an owner is gone.
     is_long: bool,
     /// The namespaces for which no survivor can speak, with the start of this time. Some of their starts were
-    /// unconfirmed, or leases are paused, so that owners may have had the view of a lost history.
+    /// unconfirmed, or leases were paused, so that owners may have had the view of a lost history.
     unconfirmed: Vec<(NamespaceId, u64)>,
     /// The possible owners of that time.
     owners: BTreeMap<NamespaceId, BTreeSet<PeerId>>,
@@ -100,10 +100,10 @@ impl Unwatched {
                 namespaces.entry(id.clone()).or_default().push(namespace.clone());
             }
         }
+        let was_paused = input.is_paused || input.cut_ms >= Some(since_ms.saturating_sub(input.longest_lease_ms));
         let unconfirmed = owners.keys().filter(|id| {
             let mut stored = mesh.observations(id).into_iter().flat_map(|one| &one.entries);
-            is_long
-                && (input.is_paused || stored.any(|one| is_relapse(one) && !one.is_certain && one.until_ms.is_none()))
+            is_long && (was_paused || stored.any(|one| is_relapse(one) && !one.is_certain && one.until_ms.is_none()))
         });
         Self {
             since_ms,
@@ -114,7 +114,7 @@ impl Unwatched {
             unconfirmed: unconfirmed.map(|id| (id.clone(), lost_ms.min(unsettled_ms))).collect(),
             owners,
             namespaces,
-            read_until: is_long.then_some(Revision(0)),
+            read_until: Some(Revision(0)),
             changes: BTreeMap::new(),
             survivors: BTreeMap::new(),
         }

@@ -278,12 +278,14 @@ fn long_pause_of_leases_ends_only_once_the_owner_is_heard() {
 
 #[test]
 fn survivor_cannot_vouch_for_an_unwatched_part_of_the_pause() {
-    for (is_paused, cause) in [(false, None), (true, Some(Cause::Undelivered))] {
+    let doubted = Some(Cause::Undelivered);
+    for (is_paused, cut_age_ms, cause) in [(false, 20_000, None), (true, 20_000, doubted), (false, 0, doubted)] {
         let mut leader = Leader::new(1, Ownership::Affinity);
         let lost_ms = leader.wall_ms();
         leader.world.now_ms += 30_000;
         leader.elect();
         (leader.restarted_after_ms, leader.is_paused) = (Some(lost_ms), is_paused);
+        leader.cut_ms = Some(lost_ms - cut_age_ms);
         leader.wait(5_000);
         assert_eq!(leader.replay(0, lost_ms + 15_000), cause);
     }

@@ -32,6 +32,7 @@ struct Leader {
     /// True if each heartbeat is the first of its peer after a silence.
     hears_retries: bool,
     is_paused: bool,
+    cut_ms: Option<u64>,
     /// The setting `presence.lease` before it was lowered.
     former_lease_ms: Option<u64>,
     leaderless_ms: u64,
@@ -52,6 +53,7 @@ fn obstacle(kind: ObstacleKind) -> Obstacle {
         age_ms: 0,
         lasted_ms: None,
         detail: "words".to_owned(),
+        seen_revision: statemachine::Revision(0),
     }
 }
 
@@ -106,6 +108,7 @@ impl Leader {
                 reports: &self.heard,
                 ahead: &PeersAhead::default(),
                 is_paused: self.is_paused,
+                cut_ms: self.cut_ms,
                 longest_lease_ms: self.former_lease_ms.unwrap_or(10_000),
                 leaderless_ms: mem::take(&mut self.leaderless_ms),
                 was_absent: self.restarted_after_ms.is_some(),
