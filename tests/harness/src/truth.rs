@@ -195,7 +195,17 @@ impl Accounts {
 
     fn faults_of<'a>(&'a self, gap: &'a Gap) -> impl Iterator<Item = &'a Injection> {
         let service = self.services.get(&gap.namespace);
-        let faults = self.faults.iter().filter(|fault| overlap(&fault.effect(), &gap.during));
+        // The key may have been unreachable already while its service counted as stopped.
+        let mut of_key = self
+            .gaps
+            .iter()
+            .filter(|one| (&one.namespace, &one.key) == (&gap.namespace, &gap.key));
+        let first = of_key.find(|one| one.during.end == gap.during.start).unwrap_or(gap);
+        let during = first.during.start..gap.during.end;
+        let faults = self
+            .faults
+            .iter()
+            .filter(move |fault| overlap(&fault.effect(), &during));
         faults.filter(move |fault| fault.service.is_none() || fault.service.as_ref() == service)
     }
 

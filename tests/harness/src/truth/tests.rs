@@ -114,3 +114,23 @@ fn timeline_must_match_the_outage_and_its_fault_unless_it_admits_a_real_loss() {
     }
     assert_eq!(violated(|accounts| accounts.timelines.clear()), ["outage-explained"]);
 }
+
+#[test]
+fn fault_explains_an_outage_that_has_continued_it_without_a_break() {
+    for (until, rules) in [(20, &[][..]), (19, &["outage-explained"])] {
+        let violated = violated(|accounts| {
+            accounts.faults.push(Injection {
+                class: FaultClass::ControlPlane,
+                during: period(1, 2),
+                ..accounts.faults[0].clone()
+            });
+            accounts.gaps.push(Gap {
+                during: period(1, until),
+                must_be_reported: false,
+                ..accounts.gaps[0].clone()
+            });
+            explain(accounts, 19, 49, "control_plane_down");
+        });
+        assert_eq!(violated, rules);
+    }
+}
