@@ -85,6 +85,21 @@ async def test_resize_waits_for_holds_and_refuses_claims_until_it_returns(wire: 
 
 
 @virtual
+async def test_slow_start_does_not_prolong_the_wait_for_a_hold(wire: FakeWire) -> None:
+    resizer = Resizer()
+    resizer.script["start 1"] = 25
+    wire.put(RIGHT)
+    member = await join(resizer)
+    wire.put(LEFT)
+    await sleep(1)
+    with member.hold(HIGH):
+        wire.put(ranged(0, 0, LAST, 6), removed=[1, 2])
+        await sleep(31)
+    with pytest.raises(MeshError, match="a claim is still held after 30 s"):
+        await member.wait(60)
+
+
+@virtual
 async def test_resizes_queue_behind_a_start_that_has_not_begun(wire: FakeWire) -> None:
     resizer = Resizer()
     resizer.script["follow 0"] = 3

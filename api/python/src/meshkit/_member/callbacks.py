@@ -31,6 +31,11 @@ _RESTART_DELAY_MAX_S = 16
 _START_TIMEOUTS_MAX = 10
 
 
+async def _all_of(released: Releases) -> None:
+    if released:
+        await asyncio.wait(released)
+
+
 class Callbacks:
     """Outlives a rejoin. The core awaits the result of `prepare` and `stop`, which bounds each shard's queue."""
 
@@ -114,9 +119,10 @@ class Callbacks:
 
     def stop(self, shard: Span, reason: StopReason, done: Callable[[bool], None]) -> None:
         order, released = self._orders[shard], self._withdraw(shard) | self._drain(shard, reason)
+        self._limit_holds("stop", shard, released)
 
         async def job() -> None:
-            await self._wait_for_holds("stop", shard, released)
+            await _all_of(released)
             await (self._end(order, reason) if isinstance(order, Start) else self._abandon(shard))
             done(not self.unstopped.overlapping(shard.extent))
 
@@ -131,11 +137,12 @@ class Callbacks:
         if is_swap:
             return self._mark_started(*order.new)
         released.update(future for old in order.old for future in self._drain(old.shard, StopReason.RESIZED))
+        self._limit_holds("resize", order.old[0].shard, released)
         is_resized = False
 
         async def job() -> None:
             nonlocal is_resized
-            await self._wait_for_holds("resize", order.old[0].shard, released)
+            await _all_of(released)
             if is_resized := all(self._is_started(old.shard) for old in order.old):
                 return await self._resize(order)
             # The listener lacks a part of the state, so the new shards start from nothing.
@@ -258,12 +265,16 @@ class Callbacks:
         for one in order.new:
             self._publish(one)
 
-    async def _wait_for_holds(self, verb: str, shard: Span, released: Releases) -> None:
-        """Never returns while a claim is held. At the time limit the peer ends, which cancels this wait."""
-        if released and (await asyncio.wait(released, timeout=self._timeout))[1]:
-            detail = f"cannot {verb} shard {shard}: a claim is still held after {self._timeout:g} s"
-            self._fail(MeshError("deadline_exceeded", detail, "end requests sooner, or raise listener_timeout"))
-            await asyncio.wait(released)
+    def _limit_holds(self, verb: str, shard: Span, released: Releases) -> None:
+        """Ends the peer if a claim is held for too long from now, even behind a slow call. That cancels all waits."""
+
+        async def limit() -> None:
+            if (await asyncio.wait(released, timeout=self._timeout))[1]:
+                detail = f"cannot {verb} shard {shard}: a claim is still held after {self._timeout:g} s"
+                self._fail(MeshError("deadline_exceeded", detail, "end requests sooner, or raise listener_timeout"))
+
+        if released:
+            self.tasks.spawn(limit())
 
     async def _abandon(self, shard: Span) -> None:
         def retry(_: object) -> None:
