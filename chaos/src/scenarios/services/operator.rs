@@ -193,7 +193,12 @@ impl Step {
         let member = routine::move_away(world, member, &key)?;
         if let Some(fault) = self.fault {
             let lease = calls::lease(world)?;
-            let duration = world.rng.random_range(lease..=lease + Duration::from_secs(20));
+            // A stuck watch tests a deletion only if it lasts until the new namespace has owners.
+            let least = match (self.action, fault) {
+                (Recreate, Fault::LostWatch) => lease + Duration::from_secs(20),
+                _ => lease,
+            };
+            let duration = world.rng.random_range(least..=least + Duration::from_secs(20));
             world.inject(fault, member, duration)?;
         }
         if let Some(lease) = self.lease.filter(|lease| *lease < before) {
