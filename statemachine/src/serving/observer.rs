@@ -169,16 +169,11 @@ impl Observer {
                 Health::Dead => Some((peer.id.clone(), 0)),
                 Health::Unknown | Health::Alive => None,
             });
-            let expired_ms = input.expired_ms();
-            let is_long = expired_ms > 0 || input.was_absent || input.leaderless_ms > ELECTION_MS;
+            let is_long = input.expired_ms() > 0 || input.was_absent || input.leaderless_ms > ELECTION_MS;
             let unwatched = self.unwatched.insert(Unwatched::new(input, is_long));
-            let down = Observation {
-                is_certain: expired_ms > 0,
-                ..Observation::new(Cause::ControlPlaneDown, now.wall_ms.saturating_sub(expired_ms))
-            };
             self.resumption = Resumption {
                 at_ms: now.mesh_time_ms.saturating_sub(input.leaderless_ms.min(TOLERANCE_MS)),
-                unheard: is_long.then_some(down).or(self.resumption.unheard.take()),
+                unheard: is_long.then(|| expiry(input)).or(self.resumption.unheard.take()),
                 since_ms: unwatched.since_ms,
                 until_ms: now.wall_ms + TOLERANCE_MS,
                 silent: silent.collect(),
@@ -410,6 +405,15 @@ impl Observer {
     }
 }
 
+/// Returns the expiry of all leases during a time without a leader. A lost history may have granted longer ones.
+fn expiry(input: &Input<'_>) -> Observation {
+    let expired_ms = input.expired_ms();
+    Observation {
+        is_certain: expired_ms > 0 && !input.is_paused,
+        ..Observation::new(Cause::ControlPlaneDown, input.now.wall_ms.saturating_sub(expired_ms))
+    }
+}
+
 /// Returns the observations of a namespace that the leader makes itself.
 fn own_entries(input: &Input<'_>, namespace: &Namespace, before: Option<&Observations>) -> Vec<Observation> {
     let (mesh, now_ms, service) = (input.mesh, input.now.wall_ms, namespace.service_name());
@@ -438,11 +442,10 @@ fn own_entries(input: &Input<'_>, namespace: &Namespace, before: Option<&Observa
         }
     }
     // This covers peers that report no obstacles.
-    let expired_ms = input.expired_ms();
-    if expired_ms > 0 && namespace.ownership == Ownership::Exclusive && has_peers() {
+    if input.expired_ms() > 0 && namespace.ownership == Ownership::Exclusive && has_peers() {
         entries.push(Observation {
             until_ms: Some(now_ms),
-            ..Observation::new(Cause::ControlPlaneDown, now_ms.saturating_sub(expired_ms))
+            ..expiry(input)
         });
     }
     entries

@@ -391,3 +391,17 @@ fn silence_ages_a_later_crash_only_if_the_owner_could_not_serve() {
         assert_eq!(leader.overdue(), overdue);
     }
 }
+
+#[test]
+fn expiry_is_only_assumed_for_the_leases_of_a_lost_history() {
+    for is_paused in [false, true] {
+        let mut leader = Leader::new(1, Ownership::Exclusive);
+        leader.world.now_ms += 20_000;
+        leader.elect();
+        (leader.leaderless_ms, leader.is_paused) = (20_000, is_paused);
+        leader.wait(PASS_MS);
+        let entries = &leader.world.state.mesh.observations(&orders()).unwrap().entries;
+        let expiry = entries.iter().find(|one| one.cause == Cause::ControlPlaneDown);
+        assert_eq!(expiry.unwrap().is_certain, !is_paused);
+    }
+}
