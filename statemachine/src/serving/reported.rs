@@ -70,8 +70,8 @@ pub(super) fn lacks(heartbeat: &HeartbeatState, revision: Revision) -> bool {
     (1..revision.0).contains(&heartbeat.report.seen_revision.0)
 }
 
-/// Returns the evidence from an owner's heartbeats that it has served a shard since a time.
-pub(super) fn evidence_of(input: &Input<'_>, meters: &Meters, shard: &Shard, since_ms: u64) -> Evidence {
+/// Returns the evidence from an owner's heartbeats that it has served a shard since a time, or else has started it.
+pub(super) fn evidence_of(input: &Input<'_>, meters: &Meters, shard: &Shard, since_ms: Option<u64>) -> Evidence {
     let is_alive = |id: &&PeerId| input.mesh.peer(id).is_some_and(|peer| peer.health == Health::Alive);
     let Some(owner) = shard.owner.as_ref().filter(is_alive) else {
         return Evidence::Heartbeat;
@@ -80,9 +80,14 @@ pub(super) fn evidence_of(input: &Input<'_>, meters: &Meters, shard: &Shard, sin
         return Evidence::Missing;
     };
     let is_after = |at_ms: u64| input.wall_ms_of(heartbeat.last_ms) >= at_ms + REPORTED_AFTER_MS;
-    match lacks(heartbeat, shard.meta.changed.revision) {
-        false if input.wall_ms_of(meters.answered_ms(owner)) > since_ms => Evidence::Success,
-        false if is_after(since_ms) => Evidence::Heartbeat,
+    let changed = shard.meta.changed.revision;
+    match since_ms {
+        _ if lacks(heartbeat, changed) => Evidence::Missing,
+        Some(at_ms) if input.wall_ms_of(meters.answered_ms(owner)) > at_ms => Evidence::Success,
+        Some(at_ms) if is_after(at_ms) => Evidence::Heartbeat,
+        None if heartbeat.report.seen_revision >= changed && is_after(shard.meta.changed_wall_ms) => {
+            Evidence::Heartbeat
+        }
         _ => Evidence::Missing,
     }
 }

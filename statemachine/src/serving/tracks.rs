@@ -248,12 +248,12 @@ impl Tracks {
 
     /// Updates the starts and the last outage of `observed`, and returns the repeated failures.
     ///
-    /// `evidence` takes a hash, and the time from which it has looked served.
+    /// `evidence` takes a hash, and the time from which it has looked served. Without a time, it judges only its start.
     pub fn advance(
         &mut self,
         sightings: Vec<Sighting>,
         observed: &mut Observations,
-        evidence: impl Fn(u64, u64) -> Evidence,
+        evidence: impl Fn(u64, Option<u64>) -> Evidence,
         now_ms: u64,
     ) -> Vec<Observation> {
         if is_planted("restarted-outage-clock") {
@@ -281,15 +281,13 @@ impl Tracks {
             }
             let until_ms = *track.served_ms.get_or_insert(now_ms);
             let is_over = track.is_over(now_ms);
-            let evidence = evidence(last, until_ms);
-            let is_proven = match track.relapse.as_ref().map(|one| one.cause) {
-                // An owner that cannot start one shard still answers for its others.
-                Some(Cause::StartFailed) => false,
-                Some(Cause::Starting) => evidence >= Evidence::Heartbeat,
-                _ => evidence == Evidence::Success,
-            };
-            if is_over || is_proven {
-                track.failed_epoch.take_if(|_| evidence == Evidence::Success);
+            let relapse = track.relapse.as_ref().map(|one| one.cause);
+            // An owner that cannot start one shard still answers for its others, but reports that until it can.
+            let is_of_start = relapse == Some(Cause::StartFailed);
+            let evidence = evidence(last, (!is_of_start).then_some(until_ms));
+            let has_recovered = evidence == Evidence::Success || (is_of_start && evidence == Evidence::Heartbeat);
+            if is_over || has_recovered || (relapse == Some(Cause::Starting) && evidence == Evidence::Heartbeat) {
+                track.failed_epoch.take_if(|_| has_recovered);
                 if let Some(relapse) = track.relapse.take() {
                     add_keys(
                         &mut relapses,

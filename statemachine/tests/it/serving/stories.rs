@@ -169,6 +169,26 @@ fn shard_stays_unserved_between_failed_starts() {
 }
 
 #[test]
+fn failed_starts_add_up_only_if_no_start_has_succeeded_between_them() {
+    for (between, overdue) in [(vec![], 0), (vec![of_shard(ObstacleKind::Starting, 0)], 1)] {
+        let mut leader = service(1);
+        leader.report(0).seen_revision = leader.world.state.mesh.position().revision;
+        for _ in 0..3 {
+            leader.report(0).failures = vec![ShardFailure {
+                id: shard_id(0),
+                call: ShardCall::Start,
+                error: "no".to_owned(),
+            }];
+            leader.wait(2_000);
+            leader.report(0).failures.clear();
+            leader.report(0).obstacles.clone_from(&between);
+            leader.wait(3_000);
+        }
+        assert_eq!((leader.overdue(), leader.sees(0).is_some()), (overdue, overdue > 0));
+    }
+}
+
+#[test]
 fn stopped_service_is_no_alarm_even_when_it_returns() {
     let mut leader = service(1);
     run(&mut leader.world, leave(0, 1));
