@@ -10,7 +10,7 @@ use api_client::{CallOptions, Client, methods::GetStatus};
 use clap::ValueEnum as _;
 use harness::truth::{Accounts, FaultClass, Gap, Injection, Period, RECORDED_WITHIN, StatusSample};
 use parking_lot::Mutex;
-use proto::v1::GetStatusRequest;
+use proto::v1::{ExplainKeyRequest, GetStatusRequest, KeyTimeline};
 
 use super::{check::Expectations, mover::Operator, store::Write};
 use crate::{
@@ -28,6 +28,8 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(3);
 const RESOLUTION: Duration = Duration::from_secs(3);
 /// A restore or an emergency failover loses the history of this time before and after its strike.
 const LOST_AROUND: Duration = Duration::from_secs(5);
+/// Maximum number of questions about one key.
+const QUESTIONS_MAX: usize = 20;
 /// Maximum number of violations that one rule reports.
 const REPORTED_MAX: usize = 10;
 
@@ -97,11 +99,8 @@ impl StatusLog {
         std::thread::sleep(recorded.unwrap_or_default().saturating_sub(now));
         let asked = accounts.questions(now).into_iter().try_for_each(|request| {
             let id = (request.namespace.clone(), request.key.clone());
-            let timeline = setup
-                .runtime
-                .block_on(client.explain_key(request))
-                .doing("asking why")?;
-            accounts.timelines.insert(id, timeline.message);
+            let timeline = setup.runtime.block_on(ask_why(client, request)).doing("asking why")?;
+            accounts.timelines.insert(id, timeline);
             Ok(())
         });
         for (rule, checks) in accounts.check() {
@@ -117,6 +116,28 @@ impl StatusLog {
         }
         asked
     }
+}
+
+/// Returns a key's outages. It asks again wherever a response has left the earlier time out.
+async fn ask_why(client: &Client, mut request: ExplainKeyRequest) -> api_client::Result<KeyTimeline> {
+    let mut whole = KeyTimeline::default();
+    for _ in 0..QUESTIONS_MAX {
+        let mut part = client.explain_key(request.clone()).await?.message;
+        let is_cut = part
+            .unknown
+            .iter()
+            .any(|note| note.ends_with("Ask again at that time."));
+        for outage in &mut part.outages {
+            outage.until = outage.until.or(part.to);
+        }
+        whole.outages.splice(..0, part.outages);
+        whole.unknown.extend(part.unknown);
+        request.at = part.from;
+        if !is_cut {
+            break;
+        }
+    }
+    Ok(whole)
 }
 
 /// Returns the periods in which no request for a key reached an owner, and no client saw one succeed.
