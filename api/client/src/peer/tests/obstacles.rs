@@ -62,11 +62,16 @@ async fn lost_lease_has_a_cause_and_is_repeated_after_its_end() {
     sleep(s(69) + s(3) / 4).await;
     let lease = member.serving().lease();
     assert!(matches!(lease, Lease::Lost { age, cause } if age.as_secs() == 60 && cause.contains("control plane")));
+    let seen = mesh.state().last_heartbeat.seen_revision;
+    mesh.show(is(seen + 1, shard("b", 2)));
     mesh.state().heartbeat_error = None;
     sleep(s(9)).await;
     assert_eq!(reported(&mesh), "NoLease [] lasted 60");
     let heartbeat = mesh.state().last_heartbeat.clone();
-    assert!((1..=heartbeat.seen_revision).contains(&heartbeat.obstacles[0].seen_revision));
+    assert_eq!(
+        (heartbeat.obstacles[0].seen_revision, heartbeat.seen_revision),
+        (seen, seen + 1)
+    );
     sleep(s(5)).await;
     member.stop().await.unwrap();
     assert_eq!(
