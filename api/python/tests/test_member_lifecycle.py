@@ -273,6 +273,23 @@ async def test_start_that_hangs_or_is_fatal_by_option_ends_the_member(
 
 
 @virtual
+async def test_failed_stop_is_still_reported_after_an_outage(wire: FakeWire, listener: Recorder) -> None:
+    listener.script["stop 8"] = ValueError()
+    wire.put(owned(8))
+    async with await join(listener):
+        wire.put(outgoing(8))
+        await sleep(1)
+        wire.errors["heartbeat"] = "unavailable"
+        await sleep(20)
+        wire.errors.clear()
+        await sleep(2)
+        assert [one.call for one in wire.heartbeats[-1].failures] == [v1.ShardFailure.STOP]
+        await sleep(5)
+        assert not wire.heartbeats[-1].failures
+        listener.script.clear()
+
+
+@virtual
 async def test_slow_start_is_reported_while_other_shards_are_served(wire: FakeWire, listener: Recorder) -> None:
     listener.script["start 8"] = 40
     wire.put(owned(1), owned(8))

@@ -20,7 +20,7 @@ const RESOLUTION: Duration = Duration::from_secs(1);
 /// An ended obstacle is repeated for this long after a leader has received it, so that it survives an election.
 const REPEATED_FOR: Duration = Duration::from_secs(10);
 /// The rest of a longer time between two answered heartbeats does not count for that, because it may have had no leader.
-const DELIVERY_GAP_MAX: Duration = Duration::from_secs(2);
+pub(super) const DELIVERY_GAP_MAX: Duration = Duration::from_secs(2);
 /// A streak ends if it has no further failure in this time.
 const STREAK_GAP_MAX: Duration = Duration::from_secs(10);
 /// Failed requests are an obstacle only if they span this time and this many keys.

@@ -391,10 +391,10 @@ impl PeerTask {
     }
 }
 
-/// Records that a heartbeat's obstacles have arrived, and why it brought no lease.
+/// Records that a heartbeat has arrived, and why it brought no lease.
 fn record_heartbeat(serving: &Serving, sent: Instant, response: &Result<HeartbeatResponse, Error>) {
     if response.is_ok() {
-        serving.with_obstacles(|obstacles| obstacles.on_delivered(sent));
+        serving.on_delivered(sent);
     }
     serving.set_renewal_failure(match response {
         Ok(response) if duration(response.lease).is_zero() => Some("the leader grants no lease".to_owned()),

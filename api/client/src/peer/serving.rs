@@ -247,6 +247,12 @@ impl Serving {
     pub(super) fn fill_heartbeat(&self, request: &mut HeartbeatRequest, core: &Core) {
         self.table.read().fill_load(request, core);
         request.obstacles = self.report_obstacles(core, request.seen_revision);
-        request.failures = self.table.write().failures.report(|shard| core.numbers_of(shard));
+        request.failures = self.table.read().failures.report(|shard| core.numbers_of(shard));
+    }
+
+    /// Records that a leader has answered the heartbeat of the time `sent`.
+    pub(super) fn on_delivered(&self, sent: Instant) {
+        self.with_obstacles(|obstacles| obstacles.on_delivered(sent));
+        self.table.write().failures.on_delivered(sent);
     }
 }

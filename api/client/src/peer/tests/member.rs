@@ -270,6 +270,19 @@ async fn faulty_stop_is_not_acknowledged_and_a_hung_one_ends_the_member() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn failed_stop_is_still_reported_after_an_outage_of_the_control_plane() {
+    let (mesh, _member) = serving_member(shard("a", 1)).await;
+    mesh.state().panics = "stop 0";
+    mesh.show(is(6, moving("a", 1, "b", Step::Stopping, 6)));
+    assert_eq!(mesh.log_after(1).await, ["stop 0"]);
+    for (error, seconds, failures) in [(Some("unavailable"), 20, 1), (None, 2, 1), (None, 5, 0)] {
+        mesh.state().heartbeat_error = error;
+        mesh.log_after(seconds).await;
+        assert_eq!(mesh.state().failures.len(), failures, "after {seconds} s");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn start_that_panics_is_reported_and_repeated_while_other_shards_are_served() {
     let (mesh, member) = serving_member(shard("a", 1)).await;
     mesh.state().panics = "start 1";

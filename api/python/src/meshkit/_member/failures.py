@@ -9,6 +9,7 @@ from collections.abc import Callable
 from meshkit import v1
 from meshkit._clock import Clock
 from meshkit._errors import MeshError
+from meshkit._member.obstacles import DELIVERY_GAP_MAX_S
 from meshkit._member.ranges import Span
 
 _FAILURES_MAX = 16
@@ -21,6 +22,7 @@ class Failures:
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._all: dict[Span, tuple[float, v1.ShardFailure]] = {}
+        self._last_delivery = -math.inf
 
     def add(self, shard: Span, call: v1.ShardFailure.Call, error: MeshError) -> None:
         method = v1.ShardFailure.Call.Name(call).lower()
@@ -31,10 +33,18 @@ class Failures:
     def remove(self, shard: Span) -> None:
         self._all.pop(shard, None)
 
+    def on_delivered(self, sent: float) -> None:
+        """Records that a leader has answered the heartbeat of that time. Failures do not age while none answers."""
+        last, self._last_delivery = self._last_delivery, sent
+        for shard, (at, one) in list(self._all.items()):
+            shifted = at + max(sent - max(last, at) - DELIVERY_GAP_MAX_S, 0)
+            if sent < shifted + _REPORTED_FOR_S[one.call]:
+                self._all[shard] = shifted, one
+            else:
+                del self._all[shard]
+
     def report(self, successors: Callable[[Span], list[Span]]) -> list[v1.ShardFailure]:
         """Returns the failures for a heartbeat, the latest first. They name the shards that have the keys now."""
-        now = self._clock()
-        self._all = {shard: (at, one) for shard, (at, one) in self._all.items() if now < at + _REPORTED_FOR_S[one.call]}
         failures = [
             v1.ShardFailure(namespace=current.key[0], shard=current.key[1], call=one.call, error=one.error)
             for shard, (_, one) in heapq.nlargest(_FAILURES_MAX, self._all.items(), key=lambda item: item[1][0])

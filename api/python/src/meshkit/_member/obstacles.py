@@ -21,7 +21,7 @@ _RESOLUTION_S = 1
 # An ended obstacle is repeated for this long after a leader has received it, so that it survives an election.
 _REPEATED_FOR_S = 10
 # The rest of a longer time between two answered heartbeats does not count for that. It may have had no leader.
-_DELIVERY_GAP_MAX_S = 2
+DELIVERY_GAP_MAX_S = 2
 # A streak ends if it has no further failure in this time.
 _STREAK_GAP_MAX_S = 10
 # Failed requests are an obstacle only if they span this time and this many keys.
@@ -191,7 +191,7 @@ class Obstacles:
 
     def on_delivered(self, sent: float) -> None:
         """Records that a leader has answered the heartbeat of the time `sent`."""
-        excess, self._last_delivery = max(sent - self._last_delivery - _DELIVERY_GAP_MAX_S, 0), sent
+        excess, self._last_delivery = max(sent - self._last_delivery - DELIVERY_GAP_MAX_S, 0), sent
         for episode in self._ended:
             if episode.until <= sent:
                 episode.delivered_at = min(episode.delivered_at + excess, sent)
@@ -230,7 +230,7 @@ class Obstacles:
 
     def _is_due(self, episode: _Episode, now: float) -> bool:
         """A start that follows another obstacle is reported at once, or the outage would seem to have ended."""
-        follows = bool(self._ended) and episode.since < self._ended[-1].until + _DELIVERY_GAP_MAX_S
+        follows = bool(self._ended) and episode.since < self._ended[-1].until + DELIVERY_GAP_MAX_S
         return now >= episode.since + _RESOLUTION_S or (follows and episode.subject.kind == v1.Obstacle.STARTING)
 
     def _extend_streak(self, subject: Subject, since: float) -> _Streak:

@@ -276,6 +276,7 @@ class Session:
             return
         self._has_response = True
         self._obstacles.on_delivered(self._began + sent / 1000)
+        self._shared.callbacks.failures.on_delivered(self._began + sent / 1000)
         self._lease.renewal_failure = "" if _milliseconds(response.lease) > 0 else "the leader grants no lease"
         self._shared.history_mark = response.history_mark or self._shared.history_mark
         self._log_success("heartbeat")
