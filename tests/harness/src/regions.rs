@@ -6,7 +6,7 @@ mod witness;
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use api_client::context::{Environment, Flags};
 use api_client::{Client, Context};
@@ -19,8 +19,10 @@ use crate::{Error, Mesh, Network, Node, Output, setup, wait_until};
 pub use faults::Site;
 pub use witness::Witness;
 
-/// Time limit for seeding all passives and obtaining the lease.
+/// Time limit for the passives and the lease, from the last progress of a seeding.
 const READY_TIMEOUT: Duration = Duration::from_secs(60);
+/// Time limit for seedings that make progress. Their size grows with the history.
+const SEEDING_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// Size and fencing of a mesh of regions.
 #[derive(Clone, Debug)]
@@ -272,17 +274,24 @@ impl Regions {
 
     /// Waits until every region sees that `active` is active, every passive can take over, and the fencing is in force.
     pub fn wait_ready(&self, active: usize) -> Result<(), Error> {
-        let mut last = String::new();
-        let ready = wait_until(READY_TIMEOUT, "the regions to be ready", || {
-            (0..self.count()).all(|region| {
-                let status = self.status(region);
-                last = status
-                    .as_ref()
-                    .map_or_else(Error::to_string, |status| format!("{status:#}"));
-                status.is_ok_and(|status| self.is_ready(&status, region, active))
-            })
-        });
-        ready.map_err(|error| Error::new(format!("{error}; last: {last}\n{}", self.logs())))
+        let (began, mut last, mut seedings) = (Instant::now(), String::new(), BTreeSet::new());
+        let mut is_ready = false;
+        while !is_ready {
+            let known = seedings.len();
+            let progress = wait_until(READY_TIMEOUT, "the regions to be ready", || {
+                is_ready = (0..self.count()).all(|region| {
+                    let status = self.status(region);
+                    last = status
+                        .as_ref()
+                        .map_or_else(Error::to_string, |status| format!("{status:#}"));
+                    seedings.extend(status.iter().flat_map(seeding_progress));
+                    status.is_ok_and(|status| self.is_ready(&status, region, active))
+                });
+                is_ready || (seedings.len() > known && began.elapsed() < SEEDING_TIMEOUT)
+            });
+            progress.map_err(|error| Error::new(format!("{error}; last: {last}\n{}", self.logs())))?;
+        }
+        Ok(())
     }
 
     fn is_ready(&self, status: &Value, viewer: usize, active: usize) -> bool {
@@ -306,4 +315,11 @@ impl Regions {
             .chain(self.witness.iter().map(Witness::log_tail))
             .collect()
     }
+}
+
+/// Returns what a replication status says of each seeding, which includes the bytes sent.
+fn seeding_progress(status: &Value) -> impl Iterator<Item = String> {
+    let clusters = status["clusters"].as_array().into_iter().flatten();
+    let seeded = clusters.filter(|cluster| cluster["link"] == "seeding");
+    seeded.map(|cluster| format!("{} {}", cluster["id"], cluster["why"]))
 }
