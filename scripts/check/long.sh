@@ -31,17 +31,31 @@ code_name() {
     echo "$commit-${changes%% *}"
 }
 
-# resume STEP...: runs the steps that have not yet passed with this code, seed and size. The others count as they did.
-resume() {
-    local name passed
+# The code is named before the build, so a later edit gets no credit. $PASSED-STEP holds the result of a step that has passed.
+if is_chosen "${LONG_STEPS[@]}"; then
+    CODE=$(code_name)
+    PASSED=$PROGRESS/passed-$CODE-$(first_seed)-$size
     mkdir -p "$PROGRESS"
-    passed=$PROGRESS/passed-$(code_name)-$(first_seed)-$size
+fi
+
+# run_and_record STEP...: runs the chosen steps, and records their latest results for `resume`.
+run_and_record() {
+    local name
     for name in "$@"; do
-        if grep -s "^$name"$'\t' "$passed" >>"$log/results"; then
-            printf '\n== %s\npassed in an earlier run: delete %s to repeat it\n' "$name" "$passed"
+        is_chosen "$name" || continue
+        run "$name"
+        grep "^$name"$'\t'ok "$log/results" >"$PASSED-$name" || true
+    done
+}
+
+# resume STEP...: runs the steps that have not yet passed. The others count as they did.
+resume() {
+    local name
+    for name in "$@"; do
+        if grep -s . "$PASSED-$name" >>"$log/results"; then
+            printf '\n== %s\npassed in an earlier run: ./check %s repeats it\n' "$name" "$name"
         else
-            run "$name"
-            grep "^$name"$'\t'ok "$log/results" >>"$passed" || true
+            run_and_record "$name"
         fi
     done
 }
@@ -79,8 +93,7 @@ step_fuzz() {
 # Runs new seeds of all scenarios. Its record lets it continue after an interruption.
 step_campaign() {
     choose_seed
-    mkdir -p "$PROGRESS"
-    "$PROGRAMS/meshkit-chaos" campaign --record "$PROGRESS/seeds-$seed.tsv" --commit "$(code_name)" --from "$seed" \
+    "$PROGRAMS/meshkit-chaos" campaign --record "$PROGRESS/seeds-$seed.tsv" --commit "$CODE" --from "$seed" \
         --count $((size * 50)) --minutes $((size * 10)) --jobs "$(nproc)"
 }
 
