@@ -7,6 +7,7 @@ use bytes::Bytes;
 use tokio::time::{Instant, sleep_until};
 
 use crate::engine::EngineError;
+use crate::net::conn::Conn;
 use crate::net::link::Link;
 use crate::net::message::Message;
 use crate::net::{Limits, NetError};
@@ -53,6 +54,17 @@ impl RateLimiter {
     }
 }
 
+/// Closes the connection of a transfer that is given up. It may be stuck, and would stall the next transfer.
+struct Unfinished<'a>(Option<&'a Conn>);
+
+impl Drop for Unfinished<'_> {
+    fn drop(&mut self) {
+        if let Some(conn) = self.0 {
+            conn.close("its snapshot was given up");
+        }
+    }
+}
+
 /// Sends a snapshot to node `to`. Returns the receiver's vote once the snapshot is installed.
 pub(crate) async fn send(
     (to, link): (u64, &Link),
@@ -65,6 +77,7 @@ pub(crate) async fn send(
         return Err(SendError::Local(error));
     };
     let conn = link.conn(Instant::now() + limits.connect_timeout).await?;
+    let mut unfinished = Unfinished(Some(&conn));
     outgoing.hold.start_transfer(to, outgoing.total_bytes);
     let chunk_deadline = || Instant::now() + limits.chunk_timeout;
     let begin = Message::SnapshotBegin {
@@ -97,6 +110,7 @@ pub(crate) async fn send(
     let deadline = Instant::now() + limits.install_timeout;
     match conn.request(end, Vec::new(), deadline).await? {
         Message::SnapshotInstalled { vote } => {
+            unfinished.0.take();
             outgoing.hold.mark_installed();
             Ok(vote.into())
         }

@@ -3,16 +3,18 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
+use futures::FutureExt;
 
-use super::{Line, World, register, until};
+use super::{Line, World, register, soon, until};
 use crate::engine::{Engine, Table};
-use crate::net::NetError;
 use crate::net::message::{Lane, Message};
+use crate::net::{Limits, NetError, transfer};
 use crate::state::rebuild::Rebuilds;
 use crate::state::rows::{CURRENT, CurrentRow};
-use crate::state::snapshot::{Scope, export};
+use crate::state::snapshot::{OutgoingSnapshot, Scope, export};
+use crate::state::snapshot_data::{Content, SnapshotData};
 use crate::testing::{Disks, config, identity};
-use crate::types::VoteRow;
+use crate::types::{Vote, VoteRow};
 use crate::{Boot, Endpoint, Handle, Threads};
 use statemachine::Revision;
 
@@ -32,20 +34,25 @@ struct Snapshot {
     chunks: Vec<Bytes>,
 }
 
+/// Uses small chunks, so that there are enough to drop some.
+async fn outgoing(engine: Arc<dyn Engine>) -> OutgoingSnapshot {
+    let row = engine.get(Table::StateMeta, CURRENT).unwrap().unwrap();
+    let current = CurrentRow::decode(&row).unwrap();
+    let hold = Arc::new(Rebuilds::default()).begin(0);
+    let scope = Scope {
+        generation: current.generation,
+        floor: Revision(1),
+        staging: None,
+    };
+    export(engine, current, scope, hold, (300, Threads::Dedicated))
+        .await
+        .unwrap()
+}
+
 impl Snapshot {
-    /// Uses small chunks, so that there are enough to drop some.
     async fn of(engine: Arc<dyn Engine>) -> Self {
-        let row = engine.get(Table::StateMeta, CURRENT).unwrap().unwrap();
-        let current = CurrentRow::decode(&row).unwrap();
-        let hold = Arc::new(Rebuilds::default()).begin(0);
-        let scope = Scope {
-            generation: current.generation,
-            floor: Revision(1),
-            staging: None,
-        };
-        let mut outgoing = export(engine, current.clone(), scope, hold, (300, Threads::Dedicated))
-            .await
-            .unwrap();
+        let mut outgoing = outgoing(engine).await;
+        let current = outgoing.current.clone();
         let mut chunks = Vec::new();
         while let Some(chunk) = outgoing.next().await.unwrap() {
             chunks.push(chunk);
@@ -274,4 +281,15 @@ async fn failed_snapshot_keeps_state_and_next_snapshot_is_installed() {
     pair.receiver.shutdown(super::SOON).await.unwrap();
     let row = pair.disks.state.open().get(Table::StateMeta, CURRENT).unwrap().unwrap();
     assert_eq!(CurrentRow::decode(&row).unwrap().revision, last.current.revision);
+}
+
+#[tokio::test]
+async fn cancelled_transfer_leaves_its_connection_to_no_other() {
+    let pair = Pair::start().await;
+    let line = pair.line();
+    let conn = line.0.conn(soon()).await.unwrap();
+    let snapshot = SnapshotData(Content::Outgoing(outgoing(pair.world.disks[&1].state.open()).await));
+    let sent = transfer::send((RECEIVER, &line.0), Vote::new(1, 1), snapshot, &Limits::default()).now_or_never();
+    assert!(sent.is_none() && conn.is_lost());
+    assert!(!line.0.conn(soon()).await.unwrap().is_lost());
 }
