@@ -357,7 +357,8 @@ fn connection_error(endpoint: &Endpoint, why: &str, status: Code) -> Error {
             "give a client certificate (`cert` and `key`) that the mesh's CA has signed and that is still valid",
         );
     }
-    let status = if status == Code::Cancelled {
+    // tonic reports an I/O error as `Unknown`. That is an outage, and no defect.
+    let status = if matches!(status, Code::Cancelled | Code::Unknown) {
         Code::Unavailable
     } else {
         status

@@ -387,6 +387,24 @@ async fn change_without_a_key_is_not_retried() {
     assert_eq!(leader.asked().len(), 2);
 }
 
+#[tokio::test]
+async fn call_outlasts_a_series_of_broken_connections() {
+    let node = Fake::default();
+    node.says("CordonPeer", [Reply::ok(&peer("p1"))]);
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let client = client(&[listener.local_addr().expect("its address")]);
+    tokio::spawn(async move {
+        for _ in 0..5 {
+            let (stream, _) = listener.accept().await.expect("a connection");
+            let mut connection = h2::server::handshake(stream).await.expect("HTTP/2");
+            let _request = connection.accept().await;
+        }
+        node.accept(listener).await;
+    });
+    let answer = client.cordon_peer(cordon("p1")).await.expect("the sixth answer");
+    assert_eq!(answer.meta.attempts, 6);
+}
+
 /// Serves a node that refuses every stream, as one does before it closes the connection (RFC 9113 §8.7).
 async fn refusing_node() -> SocketAddr {
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port");
