@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     merge::{TOLERANCE_MS, join_ranges},
+    outage::LONG_MS,
     pass::Input,
     tracks::is_relapse,
 };
@@ -175,14 +176,15 @@ impl Unwatched {
 
     /// Returns true if a live owner has missed its first heartbeat since the mesh time `resumed_ms`.
     ///
-    /// Each election postpones its suspicion, so it may have been silent for any time.
+    /// Each election postpones its suspicion, so it may have been silent for all of this time.
+    /// If that would be a long outage, the heartbeat is due at once.
     pub fn misses_owner(&self, Input { mesh, reports, now, .. }: &Input<'_>, resumed_ms: u64) -> bool {
         let is_missing = |id: &PeerId| {
             reports.get(id).is_none_or(|state| state.last_ms < resumed_ms)
                 && mesh.peer(id).is_some_and(|peer| peer.health == Health::Alive)
         };
-        let due_ms = self.until_ms + Terms::of(mesh.settings()).heartbeat_interval_ms();
-        now.wall_ms > due_ms + RETRY_MS && self.owners.values().flatten().any(is_missing)
+        let due_ms = self.until_ms + Terms::of(mesh.settings()).heartbeat_interval_ms() + RETRY_MS;
+        now.wall_ms > due_ms.min(self.since_ms + LONG_MS) && self.owners.values().flatten().any(is_missing)
     }
 
     /// Returns a doubt for each owner without two heartbeats since the mesh time `resumed_ms`. An empty one withdraws it.

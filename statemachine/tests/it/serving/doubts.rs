@@ -199,6 +199,16 @@ fn leader_admits_that_an_owner_is_late_after_an_ordinary_election() {
 }
 
 #[test]
+fn leader_admits_at_once_that_an_owner_is_unheard_after_a_series_of_elections() {
+    let mut leader = Leader::new(2, Ownership::Exclusive);
+    leader.peers.remove(&1);
+    leader.elect();
+    leader.unsettled_ms = Some(leader.wall_ms() - 10_000);
+    leader.wait(PASS_MS);
+    assert!(leader.live.has_unheard);
+}
+
+#[test]
 fn unwatched_start_of_a_shard_that_is_gone_puts_its_owners_keys_in_doubt() {
     for (shard, cause) in [(1, None), (7, Some(Cause::Undelivered))] {
         let mut leader = Leader::new(1, Ownership::Exclusive);
