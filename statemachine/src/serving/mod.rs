@@ -13,6 +13,7 @@ mod outage;
 mod pass;
 mod paused;
 mod reported;
+mod resumption;
 mod stored;
 mod tracks;
 mod traffic;

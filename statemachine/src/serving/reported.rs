@@ -7,6 +7,7 @@ use statemachine_rules::is_planted;
 use super::{
     merge::{TOLERANCE_MS, join_ranges},
     pass::Input,
+    resumption::Resumption,
     tracks::Evidence,
     traffic::Meters,
     unwatched::Unwatched,
@@ -30,28 +31,6 @@ const STEADY_MIN: u32 = 3;
 
 /// The observations of each namespace.
 pub(super) type Entries = BTreeMap<NamespaceId, Vec<Observation>>;
-
-/// The last time from which this leader could grant leases.
-#[derive(Debug, Default)]
-pub(super) struct Resumption {
-    /// An earlier leader has seen what ended before this time.
-    pub since_ms: u64,
-    /// A lease that expired before this time had no leader to renew it.
-    pub until_ms: u64,
-    /// The peers that an earlier leader had already found silent, with the times of that; 0 for a dead one.
-    pub silent: BTreeMap<PeerId, u64>,
-    /// Its mesh time.
-    pub at_ms: u64,
-    /// Applies to each live peer until its second heartbeat, if the leases may have expired.
-    pub unheard: Option<Observation>,
-}
-
-impl Resumption {
-    /// Returns true if a peer has not reported since a long time without a leader, so that its obstacles may have ended.
-    pub fn is_outdated(&self, heartbeat: Option<&HeartbeatState>) -> bool {
-        self.unheard.is_some() && heartbeat.is_none_or(|state| state.last_ms < self.at_ms)
-    }
-}
 
 fn needs_lease(namespace: &Namespace) -> bool {
     namespace.ownership == Ownership::Exclusive
