@@ -166,8 +166,7 @@ impl Observer {
             let lost_ms = now.wall_ms.saturating_sub(input.leaderless_ms);
             let silent = input.mesh.peers_after(None).filter_map(|peer| match peer.health {
                 _ if peer.meta.changed_wall_ms > lost_ms => None,
-                Health::Suspect => Some((peer.id.clone(), peer.meta.changed_wall_ms)),
-                Health::Dead => Some((peer.id.clone(), 0)),
+                Health::Suspect | Health::Dead => Some((peer.id.clone(), (peer.health, peer.meta.changed_wall_ms))),
                 Health::Unknown | Health::Alive => None,
             });
             let is_long = input.expired_ms() > 0 || input.was_absent || input.leaderless_ms > ELECTION_MS;

@@ -145,16 +145,17 @@ impl<'a> Reader<'a> {
         }
         for obstacle in &report.obstacles {
             let since_ms = heard_ms.saturating_sub(obstacle.age_ms);
+            let until_ms = obstacle
+                .lasted_ms
+                .map(|lasted_ms| since_ms.saturating_add(lasted_ms).min(heard_ms));
             let entry = Observation {
                 owner: Some(peer.id.clone()),
-                until_ms: obstacle
-                    .lasted_ms
-                    .map(|lasted_ms| since_ms.saturating_add(lasted_ms).min(heard_ms)),
+                until_ms,
                 is_certain: is_fatal(obstacle)
                     || !matches!(obstacle.kind, ObstacleKind::Stalled | ObstacleKind::KeyFailing),
                 note: obstacle.detail.clone(),
                 ..Observation::new(
-                    self.cause_of(&peer.id, &obstacle.kind, since_ms, report.lease_epoch > 0),
+                    self.cause_of(&peer.id, &obstacle.kind, since_ms, until_ms, report.lease_epoch > 0),
                     since_ms,
                 )
             };
@@ -293,13 +294,16 @@ impl<'a> Reader<'a> {
         }
     }
 
-    fn cause_of(&self, peer: &PeerId, kind: &ObstacleKind, since_ms: u64, is_leased: bool) -> Cause {
-        let Resumption { until_ms, silent, .. } = self.resumption;
-        // A working leader suspects a peer before its lease expires.
-        let was_silent = || silent.get(peer).is_some_and(|at_ms| *at_ms <= since_ms + TOLERANCE_MS);
+    fn cause_of(
+        &self,
+        peer: &PeerId,
+        kind: &ObstacleKind,
+        since_ms: u64,
+        until_ms: Option<u64>,
+        is_leased: bool,
+    ) -> Cause {
         match kind {
-            ObstacleKind::NoLease if since_ms < *until_ms && !was_silent() => Cause::ControlPlaneDown,
-            ObstacleKind::NoLease => Cause::LeaseExpired,
+            ObstacleKind::NoLease => self.resumption.cause_of_lost_lease(peer, since_ms, until_ms),
             ObstacleKind::Starting if self.input.is_paused && is_leased => Cause::LeasesPaused,
             ObstacleKind::Starting => Cause::Starting,
             ObstacleKind::Failing | ObstacleKind::KeyFailing => Cause::RequestsFail,

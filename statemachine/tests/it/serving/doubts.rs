@@ -319,6 +319,28 @@ fn suspicion_that_followed_the_end_of_a_lease_does_not_blame_the_peer() {
 }
 
 #[test]
+fn death_that_followed_a_new_lease_does_not_blame_the_peer_for_the_old_one() {
+    for (lasted_ms, cause) in [(25_000, Cause::LeaseExpired), (10_000, Cause::ControlPlaneDown)] {
+        let mut leader = Leader::new(1, Ownership::Exclusive);
+        let lost_ms = leader.wall_ms();
+        leader.world.now_ms += 20_000;
+        set_health(&mut leader.world, 0, Health::Suspect);
+        set_health(&mut leader.world, 0, Health::Dead);
+        leader.world.now_ms += 10_000;
+        leader.elect();
+        leader.wait(PASS_MS);
+        set_health(&mut leader.world, 0, Health::Alive);
+        leader.report(0).obstacles = vec![Obstacle {
+            age_ms: 30_000,
+            lasted_ms: Some(lasted_ms),
+            ..obstacle(ObstacleKind::NoLease)
+        }];
+        leader.wait(3_000);
+        assert_eq!(leader.replay(0, lost_ms + 8_000), Some(cause));
+    }
+}
+
+#[test]
 fn change_that_a_stalled_leader_commits_after_its_first_pass_is_doubted() {
     let mut leader = Leader::new(1, Ownership::Affinity);
     let (lost_ms, stalled) = (leader.wall_ms(), leader.world.state.clone());
