@@ -1,4 +1,4 @@
-//! What a leader knows of the time before it could grant leases.
+//! A leader's knowledge of the time before it could grant leases.
 
 use std::collections::BTreeMap;
 
