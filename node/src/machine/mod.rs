@@ -11,6 +11,7 @@ pub(crate) mod huge_pages;
 pub(crate) mod notify;
 #[cfg(feature = "rocksdb")]
 pub(crate) mod open_files;
+#[cfg(feature = "rocksdb")]
 mod pauses;
 #[cfg(feature = "rocksdb")]
 pub(crate) mod signals;
