@@ -177,14 +177,18 @@ impl Unwatched {
     /// Returns true if a live owner has missed its first heartbeat since the mesh time `resumed_ms`.
     ///
     /// Each election postpones its suspicion, so it may have been silent for all of this time.
-    /// If that would be a long outage, the heartbeat is due at once.
+    /// If that would be a long outage, the heartbeat is due at once. A recent join rules that out.
     pub fn misses_owner(&self, Input { mesh, reports, now, .. }: &Input<'_>, resumed_ms: u64) -> bool {
-        let is_missing = |id: &PeerId| {
-            reports.get(id).is_none_or(|state| state.last_ms < resumed_ms)
-                && mesh.peer(id).is_some_and(|peer| peer.health == Health::Alive)
+        let usual_ms = self.until_ms + Terms::of(mesh.settings()).heartbeat_interval_ms() + RETRY_MS;
+        let due_ms = |peer: &Peer| match &peer.joined {
+            Some(joined) if joined.at.wall_ms + LONG_MS > self.until_ms => usual_ms,
+            _ => usual_ms.min(self.since_ms + LONG_MS),
         };
-        let due_ms = self.until_ms + Terms::of(mesh.settings()).heartbeat_interval_ms() + RETRY_MS;
-        now.wall_ms > due_ms.min(self.since_ms + LONG_MS) && self.owners.values().flatten().any(is_missing)
+        let is_unheard = |id: &&PeerId| reports.get(*id).is_none_or(|state| state.last_ms < resumed_ms);
+        let unheard = self.owners.values().flatten().filter(is_unheard);
+        unheard
+            .filter_map(|id| mesh.peer(id))
+            .any(|peer| peer.health == Health::Alive && now.wall_ms > due_ms(peer))
     }
 
     /// Returns a doubt for each owner without two heartbeats since the mesh time `resumed_ms`. An empty one withdraws it.

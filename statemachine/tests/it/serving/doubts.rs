@@ -209,6 +209,20 @@ fn leader_admits_at_once_that_an_owner_is_unheard_after_a_series_of_elections() 
 }
 
 #[test]
+fn owner_that_has_just_joined_gets_the_usual_time_after_a_series_of_elections() {
+    let mut leader = Leader::new(1, Ownership::Exclusive);
+    leader.crash(0);
+    start(&mut leader.world, 0);
+    leader.world.now_ms += 6_000;
+    leader.elect();
+    leader.unsettled_ms = Some(leader.wall_ms() - 10_000);
+    leader.wait(3_000);
+    assert!(!leader.live.has_unheard);
+    leader.wait(1_000);
+    assert!(leader.live.has_unheard);
+}
+
+#[test]
 fn unwatched_start_of_a_shard_that_is_gone_puts_its_owners_keys_in_doubt() {
     for (shard, cause) in [(1, None), (7, Some(Cause::Undelivered))] {
         let mut leader = Leader::new(1, Ownership::Exclusive);
