@@ -105,6 +105,7 @@ fn parse_with_unit(unit: SettingUnit, text: &str) -> Result<u64, String> {
     }
     let escaped: String = text.chars().take(80).flat_map(char::escape_default).collect();
     match unit {
+        SettingUnit::Milliseconds if text.eq_ignore_ascii_case("off") => Ok(0),
         SettingUnit::Milliseconds => match api_input::duration::parse(text) {
             Ok(duration) => u64::try_from(duration.as_millis()).map_err(|_| format!("`{escaped}` is too long")),
             Err(ParseError::TooLong(_)) => Err(format!("`{escaped}` is too long")),
@@ -177,6 +178,8 @@ mod tests {
             (ms, Value::StringValue("90 min".into()), Some(Some(5_400_000))),
             (ms, Value::StringValue("2 days".into()), Some(Some(172_800_000))),
             (ms, Value::StringValue("PT1H".into()), Some(Some(3_600_000))),
+            (ms, Value::StringValue("Off".into()), Some(Some(0))),
+            ("limits.peers", Value::StringValue("off".into()), None),
             // Numbers without a unit are milliseconds.
             (ms, Value::StringValue(" 3600 ".into()), Some(Some(3_600))),
             (ms, Value::StringValue("1 month".into()), None),
