@@ -416,18 +416,23 @@ impl Table {
         if is_planted("hasty-death") {
             return 0;
         }
-        let longest = Terms {
-            lease_ms: self.outstanding.longest_ms,
-            ..self.terms
-        };
-        let own = longest.with_lease(stored.lease_ms);
         let heard_ms = self.reports.get(peer).map_or(0, |state| state.last_ms);
         let since_ms = if is_planted("uncounted-election") {
             0
         } else {
             self.since_ms
         };
-        heard_ms.max(since_ms).min(stored.since_ms) + own.expiry_ms(own.lease_ms)
+        heard_ms.max(since_ms).min(stored.since_ms) + self.own_expiry_ms(stored)
+    }
+
+    /// Returns the time after which any lease of one peer has expired. It may have asked for a short one.
+    fn own_expiry_ms(&self, stored: ReplicatedHealth) -> u64 {
+        let longest = Terms {
+            lease_ms: self.outstanding.longest_ms,
+            ..self.terms
+        };
+        let own = longest.with_lease(stored.lease_ms);
+        own.expiry_ms(own.lease_ms)
     }
 
     fn has_suspected(&self, peer: &PeerId, stored: ReplicatedHealth) -> bool {
@@ -444,7 +449,7 @@ impl Table {
     pub fn lease_expired(&self, peer: &PeerId, stored: ReplicatedHealth, now_ms: u64) -> bool {
         stored.health == Health::Suspect
             && now_ms >= self.silent_at_ms(peer, stored)
-            && (self.keeping_leases_expired(stored.since_ms, now_ms)
+            && (self.keeping_leases_expired(stored, now_ms)
                 || self.leases_expired(stored.since_ms, now_ms)
                 || is_planted("hasty-death"))
     }

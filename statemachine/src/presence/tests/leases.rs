@@ -7,6 +7,14 @@ fn id(name: &str) -> PeerId {
 }
 
 impl Fleet {
+    fn is_free(&self, name: &str) -> bool {
+        self.table.lease_expired(&id(name), self.known[&id(name)], self.now_ms)
+    }
+
+    fn keeping_lease_ms(&self, name: &str) -> u64 {
+        self.table.keeping_lease_ms(&id(name), self.known[&id(name)])
+    }
+
     fn beat(&mut self, name: &str, received_ms: u64) -> u64 {
         let stored = self.known[&id(name)];
         self.table
@@ -67,22 +75,35 @@ fn peer_that_a_new_leader_suspects_gets_the_rest_of_a_lease_from_the_election() 
 fn name_of_a_silent_peer_is_free_during_a_pause_and_the_peer_inherits_no_lease() {
     let mut fleet = with_suspect();
     fleet.elect();
-    let is_free = |fleet: &Fleet, name| {
-        fleet
-            .table
-            .lease_expired(&id(name), fleet.known[&id(name)], fleet.now_ms)
-    };
-    assert!(!is_free(&fleet, "p0"));
+    assert!(!fleet.is_free("p0"));
+    fleet.known.get_mut(&id("p0")).unwrap().lease_ms = Some(10_000);
     fleet.table.set_terms(Terms::default(), out(60_000, true));
     fleet.second(|peer| peer != 0);
-    let keeping = ["p0", "p1"].map(|name| fleet.table.keeping_lease_ms(&id(name), fleet.known[&id(name)]));
-    assert_eq!(keeping, [0, 10_000]);
-    assert!(!is_free(&fleet, "p0"), "it may hold a keeping lease");
+    assert_eq!(["p0", "p1"].map(|name| fleet.keeping_lease_ms(name)), [0, 10_000]);
+    assert!(!fleet.is_free("p0"), "it may hold a keeping lease");
     fleet.seconds(12, |peer| peer != 0);
-    assert!(is_free(&fleet, "p0") && !is_free(&fleet, "p1"));
+    assert!(fleet.is_free("p0") && !fleet.is_free("p1"));
     // The takeover may be applied only after the pause.
     fleet.table.set_terms(Terms::default(), out(10_000, false));
     assert_eq!(fleet.beat("p0", fleet.now_ms), 0);
+}
+
+#[test]
+fn keeping_lease_is_as_long_as_a_lease_and_holds_the_name_even_if_the_setting_falls() {
+    let mut fleet = Fleet::new(3);
+    fleet.seconds(20, |_| true);
+    let long = Terms {
+        lease_ms: 60_000,
+        ..Terms::default()
+    };
+    fleet.table.set_terms(long, out(60_000, true));
+    fleet.second(|_| true);
+    assert_eq!(fleet.keeping_lease_ms("p0"), 60_000);
+    fleet.table.set_terms(Terms::default(), out(60_000, true));
+    fleet.seconds(67, |peer| peer != 0);
+    assert!(!fleet.is_free("p0"));
+    fleet.seconds(6, |peer| peer != 0);
+    assert!(fleet.is_free("p0"));
 }
 
 #[test]
