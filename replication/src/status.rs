@@ -26,6 +26,7 @@ struct Builder<'a> {
     view: &'a View,
     failover: &'a failover::Status,
     active: Option<ClusterId>,
+    is_armed: bool,
 }
 
 pub(crate) fn build(
@@ -45,6 +46,7 @@ pub(crate) fn build(
         view: &view,
         failover: &failover,
         active,
+        is_armed: auto_failover.as_ref().is_some_and(|auto| auto.state == "armed"),
     };
     let (clusters, interruptions): (Vec<_>, Vec<_>) = ids.iter().map(|id| builder.row(id)).unzip();
     let has_lease = mesh
@@ -252,6 +254,9 @@ impl Builder<'_> {
             ..Lag::default()
         };
         set_lag(row, self.stream.upstream().map_or(unknown, |upstream| upstream.lag));
+        if let Some(named) = self.failover.named.filter(|_| row.lag_is_bound) {
+            row.lag_revisions = row.lag_revisions.max(named.0.saturating_sub(row.revision));
+        }
         LinkState::Streaming.as_str().clone_into(&mut row.link);
         self.stream.interruption()
     }
@@ -277,6 +282,7 @@ impl Builder<'_> {
             .filter(|tip| tip.cluster == *id)
             .map(|tip| tip.head);
         let own = (self.mesh().active_cluster() == Some(id)).then(|| self.view.position().revision);
+        let own = own.map(|own| own.max(self.failover.named.unwrap_or_default()));
         row.revision = row.revision.max(head.max(own).unwrap_or_default().0);
         match silence {
             Some(age) if age <= CONTACT_TIMEOUT => row.lag_is_bound = false,

@@ -8,7 +8,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use proto::v1::replication_status::AutoFailover;
 use statemachine::record::{ClusterPhase, Voter};
-use statemachine::{ClusterId, Origin, Role, State, is_planted};
+use statemachine::{ClusterId, Origin, Revision, Role, State, is_planted};
 use tokio::time::{Instant, sleep_until};
 
 use super::silences::{Silences, check_loss};
@@ -130,8 +130,10 @@ impl Failover {
         if !has_majority(&voter_config(state).current, |voter| {
             silences.hearing(voter).is_some_and(|one| one.votes)
         }) {
-            let reasons = String::from_iter(errors.iter().map(|(voter, why)| format!("; {voter}: {why}")));
-            return Err(format!("it reaches no majority of the voters{reasons}"));
+            let reasons = String::from_iter(errors.iter().map(|(voter, why)| format!(" ({voter}: {why})")));
+            return Err(format!(
+                "it reaches no majority of the voters without the active cluster{reasons}"
+            ));
         }
         if silences.since_renewal() > Some(wait_of(state) + LATE_MAX) {
             return Err("the silence has lasted so long that an operator may have acted".to_owned());
@@ -217,6 +219,12 @@ impl Failover {
             obstacles.push(format!("{id}: {obstacle}"));
         }
         Err(obstacles.join("; "))
+    }
+
+    /// Returns the last revision that the voters have heard from the active cluster of this state's term.
+    pub(super) fn named_revision(&self, state: &State) -> Option<Revision> {
+        let (term, revision) = self.watch.lock().silences.newest_named()?;
+        (term == state.mesh.term()).then_some(revision)
     }
 
     /// Returns `None` for a mesh of one cluster in which it is off.

@@ -69,11 +69,12 @@ impl Silences {
     pub fn last_named(&self, voters: &BTreeSet<Voter>, wait: Duration) -> Option<(Term, Revision)> {
         let silence = self.since_renewal()?;
         let vouches = |voter: &Voter| self.hearing(voter).is_some_and(|one| one.silence + wait >= silence);
-        self.0
-            .values()
-            .filter_map(|reply| reply.hearing.named)
-            .max()
-            .filter(|_| has_majority(voters, vouches))
+        self.newest_named().filter(|_| has_majority(voters, vouches))
+    }
+
+    /// Returns the last position that the active cluster has named to any voter.
+    pub fn newest_named(&self) -> Option<(Term, Revision)> {
+        self.0.values().filter_map(|reply| reply.hearing.named).max()
     }
 }
 

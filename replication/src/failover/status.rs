@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use proto::v1::replication_status::Witness;
 use statemachine::record::{self, ClusterPhase, Voter};
-use statemachine::{ClusterId, Role, State};
+use statemachine::{ClusterId, Revision, Role, State};
 
 use super::Failover;
 use super::emergency::{Authority, SILENCE};
@@ -24,6 +24,8 @@ pub(crate) struct Status {
     pub emergency: Emergency,
     /// True if this cluster is in contact with enough voters to obtain the lease.
     pub reaches_majority: bool,
+    /// The active cluster's revision as the voters know it. They are asked only while automatic failover is set.
+    pub named: Option<Revision>,
 }
 
 /// The prospect of an emergency promotion of this cluster, if no other one responds as serving.
@@ -50,6 +52,7 @@ struct Observer<'a> {
 
 impl Failover {
     pub fn status(&self) -> Status {
+        let named = self.named_revision(self.ctx.raft.view().state());
         let status = self.fencing.read_session(|session, state, now| {
             Observer {
                 failover: self,
@@ -57,7 +60,7 @@ impl Failover {
                 state,
                 now,
             }
-            .status()
+            .status(named)
         });
         status.unwrap_or_else(|| {
             let view = self.ctx.raft.view();
@@ -112,7 +115,7 @@ fn too_few_voters(state: &State) -> Option<String> {
 }
 
 impl Observer<'_> {
-    fn status(&self) -> Status {
+    fn status(&self, named: Option<Revision>) -> Status {
         let takeover = self.failover.candidates(self.state).map(|id| {
             let verdict = self
                 .check_takeover(id)
@@ -131,6 +134,7 @@ impl Observer<'_> {
             takeover: takeover.collect(),
             emergency: self.emergency(),
             reaches_majority: voter_config(self.state).sets().all(|set| self.has_majority(set)),
+            named,
         }
     }
 

@@ -114,6 +114,11 @@ impl Builder<'_> {
                     "Repair the link between {own} and {active}. No failover is needed, because {voter} still hears {active}."
                 ));
             }
+            Emergency::Fenced if self.is_armed => {
+                return Advice::repair(format!(
+                    "Wait for the automatic failover. To act before it, run `mesh clusters promote {own} --emergency --dry-run`."
+                ));
+            }
             Emergency::Fenced => return Advice::run(format!("mesh clusters promote {own} --emergency --dry-run")),
             Emergency::Unfenced => "--emergency",
             Emergency::NeedsOverride => "--emergency --fencing manual",

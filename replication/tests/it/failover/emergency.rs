@@ -89,6 +89,30 @@ async fn dry_run_states_the_loss_and_a_refusal_casts_no_vote() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn status_states_the_known_loss_and_advises_a_promotion_only_if_none_is_automatic() {
+    for (lost, state, next) in [
+        (20, "armed", "mesh replication watch"),
+        (120, "blocked", "mesh clusters promote b --emergency --dry-run"),
+    ] {
+        let world = World::witnessed(1).await;
+        world.set("replication.auto_failover", 30_000).await;
+        world.level("a", "b").await;
+        world.cut("a", "b");
+        world.cut("b", "a");
+        world.write("a", lost).await;
+        world.keeps_serving("a", 3).await;
+        world.isolate("a");
+        sleep(secs(15)).await;
+        let status = world.leader("b").replication.local_status();
+        assert_eq!((&*status.auto_failover.unwrap().state, &*status.next), (state, next));
+        assert_eq!(
+            (world.row("b", "a").revision, world.row("b", "b").lag_revisions),
+            (world.revision("a"), lost as u64)
+        );
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn promotion_is_refused_while_the_active_renews_or_a_majority_is_missing() {
     let world = World::witnessed(1).await;
     for _direct_then_through_the_witness in 0..2 {
