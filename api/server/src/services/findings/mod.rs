@@ -181,10 +181,10 @@ impl Api {
 
     /// Returns the findings about shards and peers, worst first. Those about registered peers name no service.
     pub(super) fn service_findings(&self, mesh: &MeshState) -> Vec<Finding> {
-        let presence = &self.core.presence;
+        let (presence, wall_ms) = (&self.core.presence, self.core.clock.wall_ms());
         let (live, survey) = (presence.live(), self.survey(mesh));
-        let cached = self.findings.findings.get(mesh, survey.at_ms, live.is_some(), || {
-            let mut found = shards::findings(mesh, &survey, live.as_deref());
+        let cached = self.findings.findings.get(mesh, wall_ms, live.is_some(), || {
+            let mut found = shards::findings(mesh, &survey, live.as_deref(), wall_ms);
             found.extend(services::of_troubles(mesh, &presence.troubles()));
             found.extend(services::of_peers(mesh, mesh.stamp().mesh_time_at(survey.at_ms)));
             found

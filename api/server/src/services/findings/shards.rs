@@ -19,7 +19,8 @@ const RECENT_MS: u64 = 900_000;
 /// Each severity with the percentage and the number of failed requests from which it applies.
 const FAILURE_LIMITS: [(&str, u64, u64); 2] = [(CRITICAL, 50, 10), (WARNING, 5, 3)];
 
-pub(super) fn findings(mesh: &MeshState, survey: &Survey, live: Option<&Live>) -> Vec<Finding> {
+/// `wall_ms` is the present. The survey is older on a passive cluster that lags.
+pub(super) fn findings(mesh: &MeshState, survey: &Survey, live: Option<&Live>, wall_ms: u64) -> Vec<Finding> {
     let (mut found, now_ms) = (Vec::new(), survey.at_ms);
     let judge = Judge::new(mesh, live, now_ms);
     let (mut crowded, mut unserved) = (BTreeMap::new(), BTreeMap::new());
@@ -39,7 +40,7 @@ pub(super) fn findings(mesh: &MeshState, survey: &Survey, live: Option<&Live>) -
         }
         let past = judge
             .observations(id)
-            .and_then(|observed| of_past(namespace, observed.last_outage?, now_ms));
+            .and_then(|observed| of_past(namespace, observed.last_outage?, wall_ms));
         let crowded = crowded.get(id).map(|(shards, first)| {
             let summary = format!("{} of {id} in too few zones", count(*shards, "shard"));
             let detail = format!("{shards} with two holders in one zone, such as {first}");
@@ -148,7 +149,7 @@ fn of_past(namespace: &Namespace, outage: PastOutage, now_ms: u64) -> Option<Fin
             "keys of {id} were down for {length}, until {} ago",
             duration_text(ago_ms)
         );
-        let detail = format!("the cause was {}", outage.cause.as_str());
+        let detail = format!("its first cause was {}", outage.cause.as_str());
         finding(
             "RECENT_OUTAGE",
             NOTICE,
