@@ -122,6 +122,7 @@ async fn list_services(client: &Client, display: DisplayOptions) -> String {
     match client.call::<ListServices>(request, options).await {
         Ok(response) => output::services::render_worst(response.message, display),
         Err(error) if error.code() == "unimplemented" => String::new(),
+        Err(error) if error.code() == "not_active" => "only the active cluster lists the services\n".to_owned(),
         Err(error) => format!("cannot list the services: {}\n", sanitize(error.detail())),
     }
 }

@@ -199,6 +199,7 @@ impl Show for ConfigVersion {
         let changes: Vec<String> = changes
             .map(|change| {
                 let (before, after) = match change.after_choice.as_str() {
+                    "" if change.unit == ADDRESS => (change.before_text.clone(), change.after_text.clone()),
                     "" => (
                         format_value(change.before, &change.unit),
                         format_value(change.after, &change.unit),

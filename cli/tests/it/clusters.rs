@@ -114,6 +114,13 @@ fn fake() -> Fake {
         unit: "ms".into(),
         ..Default::default()
     };
+    let address = config_version::Change {
+        name: "replication.witness".into(),
+        before_text: "none".into(),
+        after_text: "w:7400".into(),
+        unit: "address".into(),
+        ..Default::default()
+    };
     let versions = ListConfigVersionsResponse {
         items: vec![ConfigVersion {
             revision: 41,
@@ -122,7 +129,7 @@ fn fake() -> Fake {
             actor: "alice".into(),
             reason: "smaller".into(),
             ticket: "CHG-7".into(),
-            changes: vec![change, rule, duration],
+            changes: vec![change, rule, duration, address],
             rollback_of: 12,
         }],
         revision: 43,
