@@ -101,13 +101,14 @@ async fn status_states_the_known_loss_and_advises_a_promotion_only_if_none_is_au
         world.cut("b", "a");
         world.write("a", lost).await;
         world.keeps_serving("a", 3).await;
+        let (head, own) = (world.revision("a"), world.revision("b"));
         world.isolate("a");
         sleep(secs(15)).await;
         let status = world.leader("b").replication.local_status();
         assert_eq!((&*status.auto_failover.unwrap().state, &*status.next), (state, next));
         assert_eq!(
             (world.row("b", "a").revision, world.row("b", "b").lag_revisions),
-            (world.revision("a"), lost as u64)
+            (head, head - own)
         );
     }
 }
