@@ -11,9 +11,14 @@ export function writers(address, room, index, fail) {
   const options = { query: { room }, forceNew: true, retries: 3, ackTimeout: 10_000 };
   function open(upgrade) {
     const socket = io(`http://${address}`, { ...options, upgrade });
+    let handshakeMs = Date.now();
+    socket.io.on("reconnect_attempt", () => {
+      handshakeMs = Date.now();
+    });
     socket.io.on("error", ({ message, description, context }) => {
-      if (socket.io.engine.id && SESSION_ENDED.includes(description)) return;
-      fail(`${message}: ${description} ${context?.responseText}`);
+      const error = `${message}: ${description} ${context?.responseText}`;
+      if (!socket.io.engine.id) fail(error, handshakeMs);
+      else if (!SESSION_ENDED.includes(description)) fail(error);
     });
     return socket;
   }

@@ -18,14 +18,13 @@ async function keepWriting(key, client, write) {
 }
 
 // Records a failed request that a client library would hide by reconnecting. It has no value.
-function fail(key, error) {
-  const now = Date.now() / 1000;
-  console.log(JSON.stringify({ key, value: "", start: now, end: now, error }));
+function fail(key, error, startMs = Date.now()) {
+  console.log(JSON.stringify({ key, value: "", start: startMs / 1000, end: Date.now() / 1000, error }));
 }
 
 process.stdin.resume();
 const loops = keys.map(async (key, index) => {
-  const clients = await writers(address, key, index, (error) => fail(key, error));
+  const clients = await writers(address, key, index, (error, startMs) => fail(key, error, startMs));
   await Promise.all(clients.map((write, client) => keepWriting(key, client, write)));
 });
 await Promise.all(loops);
