@@ -23,6 +23,8 @@ pub struct Facts<'a> {
     pub(super) uses_heartbeats: bool,
     /// The time from which the owner's service has had a process; none if it is stopped.
     pub(super) running_since_ms: Option<u64>,
+    /// The owner may have got the shard at this time, after its own trouble began. A replay knows that better.
+    pub(super) owned_ms: u64,
 }
 
 impl<'a> Facts<'a> {
@@ -43,6 +45,7 @@ impl<'a> Facts<'a> {
             observed,
             uses_heartbeats: false,
             running_since_ms: Some(0),
+            owned_ms: 0,
         }
     }
 
@@ -97,6 +100,10 @@ impl<'a> Facts<'a> {
 
     fn of_owned(&self, owner: &Peer, at_ms: u64) -> Option<Outage> {
         let recorded = self.of_owner(owner, at_ms).or_else(|| self.of_move(at_ms));
+        let recorded = recorded.map(|outage| Outage {
+            since_ms: outage.since_ms.max(self.owned_ms),
+            ..outage
+        });
         // No start could be confirmed while no leader watched, or without an owner that runs.
         let is_explained = self.running(at_ms).any(|entry| entry.cause == Cause::Unwatched)
             || recorded.as_ref().is_some_and(|one| one.state == State::Unserved);

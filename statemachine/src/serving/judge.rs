@@ -59,7 +59,16 @@ impl<'a> Judge<'a> {
             self.observations(&namespace.id),
         );
         facts.uses_heartbeats = mesh.uses_heartbeats();
+        facts.owned_ms = self.owned_ms(shard);
         Some(facts)
+    }
+
+    /// Returns the latest time at which a shard may have changed its owner, or 0 while it moves.
+    fn owned_ms(&self, shard: &Shard) -> u64 {
+        match shard.moving {
+            None => shard.meta.changed_wall_ms.min(self.now_ms),
+            Some(_) => 0,
+        }
     }
 
     /// Returns true if a shard has no outage. Unlike the outage's start, that needs no other peer's record.
@@ -87,12 +96,7 @@ impl<'a> Judge<'a> {
         let facts = self.facts(shard).filter(|_| outage.cause != Cause::Moving);
         let earlier = |since_ms: &u64| facts?.start_before(*since_ms);
         let first_ms = std::iter::successors(Some(outage.since_ms), earlier).last();
-        // The owner may have got the shard after its trouble began.
-        let owned_ms = shard
-            .moving
-            .is_none()
-            .then_some(shard.meta.changed_wall_ms.min(self.now_ms));
-        first_ms.max(owned_ms).unwrap_or(outage.since_ms)
+        first_ms.unwrap_or(outage.since_ms).max(self.owned_ms(shard))
     }
 
     /// Returns each owned, enabled shard that may have an outage. Of the owners that are not alive, it reads those that

@@ -419,6 +419,25 @@ fn move_is_an_outage_only_while_requests_wait() {
 }
 
 #[test]
+fn silence_of_a_target_counts_only_from_the_end_of_its_move() {
+    let mut leader = service(2);
+    let index = leader.shard_of(0);
+    run(&mut leader.world, move_to(index, &peer_id(1)));
+    leader.peers.remove(&1);
+    leader.wait(5_000);
+    set_health(&mut leader.world, 1, Health::Suspect);
+    leader.wait(20_000);
+    assert_eq!(leader.sees(index), None);
+    acknowledge(&mut leader, index);
+    acknowledge(&mut leader, index);
+    // No pass has seen the new owner yet.
+    let fresh = Some((Unserved, Cause::OwnerSilent, 0));
+    assert_eq!((leader.sees(index), leader.follower_sees(index)), (fresh, fresh));
+    leader.wait(2_000);
+    assert!(matches!(leader.sees(index), Some((_, Cause::OwnerSilent, 2))));
+}
+
+#[test]
 fn moves_in_a_row_do_not_add_up() {
     let mut leader = service(2);
     let index = leader.shard_of(0);
