@@ -144,15 +144,14 @@ impl SettingsHistory for View {
 /// Returns the shortest lease length in force at a retained revision from `from` on.
 fn shortest_from(history: &impl SettingsHistory, from: Revision) -> Result<u64, Error> {
     let mut shortest_ms = history.lease_ms();
-    let Some(last) = history.last_change().filter(|last| *last > from) else {
-        return Ok(shortest_ms);
-    };
-    let changes = history
-        .changes_before(last)?
-        .into_iter()
-        .filter(|revision| *revision > from);
-    for revision in changes.chain([from]) {
-        shortest_ms = shortest_ms.min(history.lease_ms_at(revision)?.unwrap_or(u64::MAX));
+    let mut next = history.last_change();
+    while let Some(last) = next.filter(|last| *last > from) {
+        let earlier = history.changes_before(last)?;
+        let later = earlier.iter().filter(|revision| **revision > from);
+        for revision in later.chain([&from]) {
+            shortest_ms = shortest_ms.min(history.lease_ms_at(*revision)?.unwrap_or(u64::MAX));
+        }
+        next = earlier.last().copied();
     }
     Ok(shortest_ms)
 }
@@ -299,6 +298,16 @@ mod tests {
         };
         let from = |revision| shortest_from(&several, Revision(revision)).unwrap();
         assert_eq!([20, 39, 40, 49, 50].map(from), [5_000, 5_000, 15_000, 15_000, 30_000]);
+    }
+
+    #[test]
+    fn short_lease_is_found_behind_any_number_of_changes() {
+        let restless = Changes {
+            changes: Vec::from_iter((1..=200).map(|revision| (revision, if revision == 9 { 5_000 } else { 30_000 }))),
+            oldest: 1,
+        };
+        let from = |revision| shortest_from(&restless, Revision(revision)).unwrap();
+        assert_eq!([1, 9, 10].map(from), [5_000, 5_000, 30_000]);
     }
 
     #[test]
