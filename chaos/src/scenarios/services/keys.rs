@@ -39,6 +39,12 @@ impl Key {
         (0..count).filter_map(key).collect()
     }
 
+    /// Returns true if a shard, which may no longer exist, has the key.
+    pub fn is_in(&self, shard: &Shard, mesh: &MeshState) -> bool {
+        *self.namespace == *shard.id.namespace.as_str()
+            && mesh.range_of(shard).is_some_and(|range| range.contains(self.hash))
+    }
+
     /// Returns the shard that has the key now.
     pub fn shard_in<'a>(&self, mesh: &'a MeshState) -> Option<&'a Shard> {
         mesh.shard_at(mesh.namespace(&self.namespace.parse().ok()?)?, self.hash)

@@ -7,8 +7,8 @@ use parking_lot::Mutex;
 use proto::v1::CreateNamespaceRequest;
 use rand::{Rng, seq::SliceRandom};
 use statemachine::{
-    Position,
-    record::{NamespacePhase, ShardStatus},
+    Position, Record,
+    record::{NamespacePhase, Shard, ShardStatus},
 };
 use tempfile::TempDir;
 
@@ -133,25 +133,44 @@ impl World {
             return;
         };
         let services = &mut self.workload;
-        if std::mem::replace(&mut services.assigned_at, state.mesh.position()) == state.mesh.position() {
+        let (mesh, evidence, position) = (&state.mesh, &mut services.evidence, state.mesh.position());
+        let before = std::mem::replace(&mut services.assigned_at, position);
+        if before == position {
             return;
         }
-        let (mesh, evidence) = (&state.mesh, &mut services.evidence);
+        let mut assign = |key: &Key, shard: &Shard| {
+            if key.is_elastic && shard.epoch == shard.meta.created.revision.0 {
+                evidence.first_epochs.insert(shard.epoch);
+            }
+            let owner = shard.owner.as_ref().filter(|_| shard.status != ShardStatus::Disabled)?;
+            Some(Assignment {
+                key: key.clone(),
+                peer: owner.to_string(),
+                shard_epoch: shard.epoch,
+            })
+        };
+        // One step can apply several units, and a watch shows each of them.
+        let mut passed = Vec::new();
+        let units = self.observer.units.range(..position).rev();
+        for (_, unit) in units.take_while(|(at, _)| **at > before && at.timeline == position.timeline) {
+            for change in unit.recorded.unit.changes() {
+                let Some(Record::Shard(shard)) = &change.after else {
+                    continue;
+                };
+                let keys = evidence.keys.iter().filter(|key| key.is_in(shard, mesh));
+                passed.extend(keys.filter_map(|key| assign(key, shard)));
+            }
+        }
+        passed.reverse();
         services.existing.clear();
         let mut facts = Vec::new();
         for key in &evidence.keys {
             let Some(shard) = key.shard_in(mesh) else { continue };
             services.existing.insert(key.clone());
-            if key.is_elastic && shard.epoch == shard.meta.created.revision.0 {
-                evidence.first_epochs.insert(shard.epoch);
-            }
-            let owner = shard.owner.as_ref().filter(|_| shard.status != ShardStatus::Disabled);
-            facts.extend(owner.map(|owner| Assignment {
-                key: key.clone(),
-                peer: owner.to_string(),
-                shard_epoch: shard.epoch,
-            }));
+            facts.extend(assign(key, shard));
         }
+        passed.extend(facts.iter().cloned());
+        services.assignments.record(&mut evidence.assignments, passed, None);
         services.assignments.record(&mut evidence.assignments, facts, None);
 
         let partition = |request: &CreateNamespaceRequest| {
