@@ -195,12 +195,15 @@ impl Accounts {
 
     fn faults_of<'a>(&'a self, gap: &'a Gap) -> impl Iterator<Item = &'a Injection> {
         let service = self.services.get(&gap.namespace);
-        // The key may have been unreachable already while its service counted as stopped.
-        let mut of_key = self
-            .gaps
-            .iter()
-            .filter(|one| (&one.namespace, &one.key) == (&gap.namespace, &gap.key));
-        let first = of_key.find(|one| one.during.end == gap.during.start).unwrap_or(gap);
+        // A gap is divided wherever its service begins or ceases to count as stopped.
+        let earlier = |next: &&Gap| {
+            let mut of_key = self
+                .gaps
+                .iter()
+                .filter(|one| (&one.namespace, &one.key) == (&gap.namespace, &gap.key));
+            of_key.find(|one| !one.during.is_empty() && one.during.end == next.during.start)
+        };
+        let first = std::iter::successors(Some(gap), earlier).last().unwrap_or(gap);
         let during = first.during.start..gap.during.end;
         let faults = self
             .faults

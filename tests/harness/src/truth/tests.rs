@@ -124,11 +124,13 @@ fn fault_explains_an_outage_that_has_continued_it_without_a_break() {
                 during: period(1, 2),
                 ..accounts.faults[0].clone()
             });
-            accounts.gaps.push(Gap {
-                during: period(1, until),
-                must_be_reported: false,
-                ..accounts.gaps[0].clone()
-            });
+            for during in [period(1, 15), period(15, until)] {
+                accounts.gaps.push(Gap {
+                    during,
+                    must_be_reported: false,
+                    ..accounts.gaps[0].clone()
+                });
+            }
             explain(accounts, 19, 49, "control_plane_down");
         });
         assert_eq!(violated, rules);
