@@ -260,10 +260,11 @@ impl Observer {
                 .map(|owner| input.reports.get(owner).map(Arc::as_ref));
             // It has ended at an unknown time while no leader watched.
             let is_outdated = heartbeat.map_or(has_resumed && entry.cause == Cause::LeasesPaused, |one| {
-                resumption.is_outdated(one)
+                resumption.is_outdated(one) && entry.since_ms < lost_ms
             });
-            if is_outdated && entry.since_ms < lost_ms {
-                return Some(lost_ms);
+            if is_outdated {
+                // A short-lived leader may have seen it begin.
+                return Some(lost_ms.max(entry.since_ms));
             }
             // Its reporter may not have found this leader yet.
             let is_awaited =

@@ -287,6 +287,20 @@ fn probation_that_no_leader_continues_ends_with_the_last_leader() {
 }
 
 #[test]
+fn pause_that_a_short_lived_leader_saw_is_only_doubted_after_that_leader() {
+    let mut leader = Leader::new(1, Ownership::Exclusive);
+    let unsettled_ms = leader.wall_ms();
+    (leader.is_paused, leader.cut_ms) = (true, Some(unsettled_ms));
+    leader.wait(4_000);
+    assert_eq!(leader.follower_sees(0).unwrap().1, Cause::LeasesPaused);
+    leader.world.now_ms += 20_000;
+    leader.elect();
+    (leader.restarted_after_ms, leader.is_paused) = (Some(unsettled_ms), false);
+    leader.wait(5_000);
+    assert_eq!(leader.replay(0, unsettled_ms + 15_000), Some(Cause::Undelivered));
+}
+
+#[test]
 fn long_pause_of_leases_ends_only_once_the_owner_is_heard() {
     let mut leader = Leader::new(1, Ownership::Exclusive);
     leader.is_paused = true;
