@@ -66,7 +66,8 @@ impl<'a> Facts<'a> {
         // The leader's next pass decides whether it continues that start.
         let is_open = |start: &OutageStart| outage.may_end_doubt(start.cause) && at_ms < outage.since_ms + GAP_MS;
         let first = self
-            .first_start()
+            .observed
+            .and_then(|observed| observed.start_of(self.range()))
             .filter(|start| outage.state != State::Stopped && !is_open(start));
         outage.since_ms = first.map_or(outage.since_ms, |start| start.since_ms).min(at_ms);
         Some(outage)
@@ -237,16 +238,7 @@ impl<'a> Facts<'a> {
             Health::Unknown | Health::Alive | Health::Suspect => terms.suspect_after_ms,
         };
         let heard_ms = owner.meta.changed_wall_ms.saturating_sub(waited_ms);
-        (
-            heard_ms,
-            self.first_start()
-                .map_or(heard_ms, |start| start.since_ms)
-                .saturating_add(terms.lease_ms),
-        )
-    }
-
-    fn first_start(&self) -> Option<&'a OutageStart> {
-        self.observed?.start_of(self.range())
+        (heard_ms, heard_ms.saturating_add(terms.lease_ms))
     }
 
     fn range(&self) -> HashRange {

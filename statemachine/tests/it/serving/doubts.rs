@@ -34,6 +34,25 @@ fn silent_owner_stays_uncertain_while_a_lease_of_a_former_setting_may_last() {
 }
 
 #[test]
+fn silence_right_after_an_outage_stays_uncertain_for_the_new_lease() {
+    let mut leader = Leader::new(1, Ownership::Exclusive);
+    leader.report(0).obstacles = vec![obstacle(ObstacleKind::NoLease)];
+    leader.wait(20_000);
+    leader.report(0).obstacles[0].lasted_ms = Some(20_000);
+    leader.wait(PASS_MS);
+    leader.peers.clear();
+    leader.wait(5_000);
+    set_health(&mut leader.world, 0, Health::Suspect);
+    for (waited_ms, state) in [(1_000, State::Uncertain), (5_000, State::Unserved)] {
+        leader.wait(waited_ms);
+        assert_eq!(
+            leader.sees(0).map(|seen| (seen.0, seen.1)),
+            Some((state, Cause::OwnerSilent))
+        );
+    }
+}
+
+#[test]
 fn stall_is_critical_only_once_requests_fail_and_outranks_the_move_before_it() {
     let mut leader = Leader::new(1, Ownership::Exclusive);
     for (kind, time_ms, overdue) in [

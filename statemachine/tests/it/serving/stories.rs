@@ -434,7 +434,7 @@ fn silence_of_a_target_counts_only_from_the_end_of_its_move() {
     let fresh = Some((Unserved, Cause::OwnerSilent, 0));
     assert_eq!((leader.sees(index), leader.follower_sees(index)), (fresh, fresh));
     leader.wait(2_000);
-    assert!(matches!(leader.sees(index), Some((_, Cause::OwnerSilent, 2))));
+    assert_eq!(leader.sees(index), Some((Unserved, Cause::OwnerSilent, 2)));
 }
 
 #[test]
