@@ -167,6 +167,7 @@ pub(crate) async fn open(core: &Arc<Core>, hub: &Arc<Hub>, request: WatchRequest
         at,
         begun,
         snapshot,
+        keeps_map: keeps_map(&subscription.feed.filter, &watch_options),
         progress_at: Instant::now() + interval * (1 + offset) / SPREAD,
     };
     let watcher = Watcher::new(Arc::clone(core), Arc::clone(hub), subscription, subscriber, watch_start);
@@ -262,12 +263,15 @@ async fn start(
         return Err(contact::unconfirmed_error(core));
     }
     let view = core.handle.view();
-    // A client that asks for a snapshot keeps a map. It would stay wrong until each of its shards changes again.
-    let keeps_map = watch_options.snapshot && subject.kinds() == [Kind::Shard];
-    if keeps_map && !is_planted("resumed-after-recovery") {
+    if keeps_map(subject, watch_options) {
         cursor::check_not_recovered(position, &view.state().mesh)?;
     }
     Ok((view, Some(position)))
+}
+
+/// Returns true if the client keeps a map of shards. After a recovery, each would stay wrong until it changes again.
+fn keeps_map(subject: &WatchFilter, watch_options: &WatchOptions) -> bool {
+    watch_options.snapshot && subject.kinds() == [Kind::Shard] && !is_planted("resumed-after-recovery")
 }
 
 /// Builds the first message of a watch.

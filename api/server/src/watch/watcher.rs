@@ -34,6 +34,7 @@ use crate::{
     call::Call,
     core::Core,
     limits::permits::Permit,
+    read::cursor,
     rest,
     telemetry::metrics::{GaugeGuard, WatchEndLabels},
 };
@@ -65,6 +66,7 @@ pub(crate) struct WatchStart {
     pub(crate) at: Position,
     pub(crate) begun: Event,
     pub(crate) snapshot: Option<Snapshot>,
+    pub(crate) keeps_map: bool,
     /// The time at which the first progress message is due.
     pub(crate) progress_at: Instant,
 }
@@ -77,6 +79,8 @@ pub(crate) struct Watcher {
     subscriber: Subscriber,
     /// Everything up to here was sent.
     at: Position,
+    /// The first position, if the client keeps a map. A reseed can bring a recovered history while the watch is open.
+    map_from: Option<Position>,
     stage: Stage,
     /// True if the watch can resume from `at`, which requires a complete snapshot.
     is_resumable: bool,
@@ -117,6 +121,7 @@ impl Watcher {
             at,
             begun,
             snapshot,
+            keeps_map,
             progress_at,
         } = start;
         let trust = subscriber.call.certificate_trust.clone();
@@ -127,6 +132,7 @@ impl Watcher {
             subscription,
             subscriber,
             at,
+            map_from: keeps_map.then_some(at),
             is_resumable: snapshot.is_none(),
             stage: Stage::Begun(Box::new((begun, snapshot))),
             live: false,
@@ -185,9 +191,9 @@ impl Watcher {
     }
 
     /// Runs after a message was chosen, so that the checked state is at least as new as the message.
-    fn check_filter(&mut self) -> Result<(), Error> {
+    fn check_state(&mut self) -> Result<(), Error> {
         let filter = &self.subscription.feed.filter;
-        if filter.confinement.is_none() && filter.fixed_namespace().is_none() {
+        if filter.confinement.is_none() && filter.fixed_namespace().is_none() && self.map_from.is_none() {
             return Ok(());
         }
         let view = self.core.handle.view();
@@ -196,7 +202,10 @@ impl Watcher {
             .confinement
             .as_ref()
             .map_or(Ok(()), |one| one.check_current(mesh));
-        let checked = confined.and_then(|()| filter.check_readable(mesh));
+        let checked = confined.and_then(|()| filter.check_readable(mesh)).and_then(|()| {
+            self.map_from
+                .map_or(Ok(()), |from| cursor::check_not_recovered(from, mesh))
+        });
         // The message is dropped, so the error must not offer its position as a resume token.
         self.is_resumable &= checked.is_ok();
         checked
@@ -405,7 +414,7 @@ impl Body for Watcher {
         let cx = &mut Context::from_waker(paced.as_ref().unwrap_or(cx.waker()));
         let now = Instant::now();
         let polled = this.check_open(now).and_then(|()| this.poll_next(now, cx));
-        match polled.and_then(|frame| this.check_filter().map(|()| frame)) {
+        match polled.and_then(|frame| this.check_state().map(|()| frame)) {
             Ok(Poll::Pending) => {
                 this.last_sent = None;
                 this.set_timer(now, cx);

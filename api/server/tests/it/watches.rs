@@ -878,6 +878,18 @@ async fn shard_map_does_not_resume_across_a_recovery() {
 }
 
 #[tokio::test]
+async fn open_shard_map_ends_when_its_node_learns_of_a_recovery() {
+    let world = World::one().await;
+    let mut events = Events::of(&world, 1, "/meshkit/shards:watch?snapshot=true").await;
+    for name in ["begun", "snapshot"] {
+        assert_eq!(events.next_non_progress().await.name, name);
+    }
+    recover(&world).await;
+    let end = events.next_non_progress().await;
+    assert_eq!((&end.data["code"], end.id), (&json!("diverged"), None));
+}
+
+#[tokio::test]
 async fn compaction_keeps_the_history_that_a_pause_of_leases_needs() {
     let world = World::one().await;
     let shortest = statemachine::SetConfig {
