@@ -320,10 +320,9 @@ impl World {
         world.nodes[0].handle.initialize(members, deadline).await.unwrap();
         for node in &world.nodes {
             let mut status = node.handle.watch_status();
-            tokio::time::timeout_at(deadline, status.wait_for(|status| status.leader.is_some()))
-                .await
-                .unwrap()
-                .unwrap();
+            // A heartbeat names the leader, but only the membership has its address.
+            let can_forward = status.wait_for(|status| status.leader.is_some() && status.initialized);
+            tokio::time::timeout_at(deadline, can_forward).await.unwrap().unwrap();
         }
         world
     }
