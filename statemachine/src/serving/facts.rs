@@ -117,7 +117,7 @@ impl<'a> Facts<'a> {
             .running(at_ms)
             .filter(|entry| !is_ambiguous(entry))
             .filter(|entry| !is_explained || entry.is_certain || entry.cause != Cause::Starting)
-            .filter_map(|entry| self.of_entry(entry, owner));
+            .filter_map(|entry| self.of_entry(entry, owner, at_ms));
         // A doubt about an owner's silence or about single keys explains less than any other cause.
         let (doubts, observed): (Vec<_>, Vec<_>) =
             observed.partition(|one| one.cause == Cause::OwnerSilent || one.is_of_single_keys());
@@ -205,7 +205,7 @@ impl<'a> Facts<'a> {
         (!is_served && !is_reported).then(|| self.found(State::Uncertain, Cause::Moving, since_ms))
     }
 
-    fn of_entry(&self, entry: &Observation, owner: &Peer) -> Option<Outage> {
+    fn of_entry(&self, entry: &Observation, owner: &Peer, at_ms: u64) -> Option<Outage> {
         let needs_lease = match (&owner.joined, self.namespace.ownership) {
             (None, _) if owner.health == Health::Unknown => return None,
             (_, Ownership::Exclusive) => true,
@@ -226,8 +226,21 @@ impl<'a> Facts<'a> {
         let state = if is_certain { State::Unserved } else { State::Uncertain };
         Some(Outage {
             note: entry.note.clone(),
-            ..self.found(state, entry.cause, entry.since_ms.max(owned_ms))
+            ..self.found(state, self.cause_of(entry, at_ms), entry.since_ms.max(owned_ms))
         })
+    }
+
+    /// For an owner without a lease, a pause of leases lasts until its next heartbeat. The control plane works by then.
+    fn cause_of(&self, entry: &Observation, at_ms: u64) -> Cause {
+        let ends_with_pause = || {
+            let resumed_ms = self.ended_ms(Cause::LeasesPaused, at_ms);
+            entry.since_ms < resumed_ms
+                && entry.until_ms.unwrap_or(at_ms) <= resumed_ms + self.settings.presence_suspect_after_ms
+        };
+        match entry.cause == Cause::ControlPlaneDown && entry.is_certain && ends_with_pause() {
+            true => Cause::LeasesPaused,
+            false => entry.cause,
+        }
     }
 
     /// Estimates a silent owner's last heartbeat and the end of its lease. Its record has only the time of the verdict.

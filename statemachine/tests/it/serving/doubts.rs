@@ -484,3 +484,26 @@ fn expiry_is_only_assumed_for_the_leases_of_a_lost_history() {
         assert_eq!(expiry.unwrap().is_certain, !is_paused);
     }
 }
+
+#[test]
+fn pause_of_leases_lasts_until_the_next_heartbeat_of_an_owner() {
+    for (late_ms, cause) in [(1_500, Cause::LeasesPaused), (20_000, Cause::ControlPlaneDown)] {
+        let mut leader = Leader::new(1, Ownership::Exclusive);
+        leader.world.now_ms += 20_000;
+        leader.elect();
+        leader.is_paused = true;
+        leader.report(0).obstacles = vec![Obstacle {
+            age_ms: 10_000,
+            ..obstacle(ObstacleKind::NoLease)
+        }];
+        leader.wait(12_000);
+        let paused_ms = leader.wall_ms();
+        leader.is_paused = false;
+        leader.wait(late_ms);
+        assert_eq!(leader.sees(0).map(|(_, cause, _)| cause), Some(cause));
+        leader.report(0).obstacles.clear();
+        leader.wait(10_000);
+        let replayed = [paused_ms - 15_000, paused_ms + 1_000].map(|at_ms| leader.replay(0, at_ms));
+        assert_eq!(replayed, [Some(Cause::ControlPlaneDown), Some(cause)]);
+    }
+}
