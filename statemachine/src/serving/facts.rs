@@ -164,9 +164,11 @@ impl<'a> Facts<'a> {
             (Health::Suspect | Health::Dead, _) => {
                 let (heard_ms, expiry_ms) = self.silence(owner);
                 // The leader knows of leases that are longer than the present setting, or are from a lost history.
-                let is_doubted = self
-                    .running(at_ms)
-                    .any(|entry| matches!(entry.cause, Cause::OwnerSilent | Cause::LeasesPaused | Cause::Unwatched));
+                let is_doubted = self.running(at_ms).any(|entry| {
+                    // This stands for the part of a pause that had no leader.
+                    (entry.cause == Cause::Undelivered && entry.owner.is_none())
+                        || matches!(entry.cause, Cause::OwnerSilent | Cause::LeasesPaused | Cause::Unwatched)
+                });
                 let has_expired = owner.health == Health::Dead || (at_ms >= expiry_ms && !is_doubted);
                 match has_expired && self.namespace.ownership == Ownership::Exclusive {
                     true => self.found(State::Unserved, Cause::OwnerSilent, heard_ms),

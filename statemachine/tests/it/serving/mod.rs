@@ -176,14 +176,14 @@ impl Leader {
 
     /// Returns the cause that the written versions give for an earlier time, with today's other records.
     fn replay(&self, index: u32, at_ms: u64) -> Option<Cause> {
+        Some(self.past_outage(index, at_ms)?.cause)
+    }
+
+    fn past_outage(&self, index: u32, at_ms: u64) -> Option<Outage> {
         let (mesh, shard) = (&self.world.state.mesh, shard(&self.world, index));
         let seen = Observations::of_key(&orders(), mesh.range_of(&shard)?.first, self.versions.iter());
         let owner = mesh.peer(shard.owner.as_ref()?);
-        Some(
-            Facts::new(&shard, mesh.namespace(&orders())?, owner, mesh.settings(), Some(&seen))
-                .outage(at_ms)?
-                .cause,
-        )
+        Facts::new(&shard, mesh.namespace(&orders())?, owner, mesh.settings(), Some(&seen)).outage(at_ms)
     }
 
     fn overdue(&self) -> u64 {
