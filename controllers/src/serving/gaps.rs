@@ -40,7 +40,7 @@ struct State {
 }
 
 impl State {
-    fn check(&mut self, now: Duration, term: u64, has_quorum: bool) {
+    fn check(&mut self, now: Duration, term: u64, has_quorum: bool, role: Role) {
         let before = self.checked.replace((now, term));
         let (checked, old_term) = before.unwrap_or((now, term));
         let had_quorum = mem::replace(&mut self.has_quorum, has_quorum);
@@ -66,6 +66,10 @@ impl State {
             self.unsettled = Some(extend(self.unsettled, checked));
         }
         self.unsettled.take_if(|gap| now >= gap.until + SETTLED_AFTER);
+        // Another cluster has granted the leases, so these were no gaps of the mesh.
+        if has_quorum && role == Role::Passive {
+            (self.leaderless, self.unsettled) = (None, None);
+        }
     }
 }
 
@@ -82,8 +86,9 @@ impl Gaps {
         let summary = |status: &raft::Status| (status.term, status.quorum.ok, status.is_leader());
         loop {
             let seen @ (term, has_quorum, leads) = summary(&status.borrow());
-            let is_barred = leads && !handle.may_serve() && handle.view().state().role() == Role::Active;
-            self.0.lock().check(clock.monotonic(), term, has_quorum && !is_barred);
+            let (now, role) = (clock.monotonic(), handle.view().state().role());
+            let is_barred = leads && !handle.may_serve() && role == Role::Active;
+            self.0.lock().check(now, term, has_quorum && !is_barred, role);
             let has_stopped = tokio::select! {
                 biased;
                 changed = status.wait_for(|next| summary(next) != seen) => changed.is_err(),
@@ -125,7 +130,7 @@ mod tests {
     fn short_lived_leaders_and_pauses_prolong_the_unsettled_time_but_not_the_leaderless_one() {
         let mut state = State::default();
         let mut run = |seconds: std::ops::Range<u64>, term, has_quorum| {
-            seconds.for_each(|second| state.check(Duration::from_secs(second), term, has_quorum));
+            seconds.for_each(|second| state.check(Duration::from_secs(second), term, has_quorum, Role::Active));
             [state.leaderless, state.unsettled].map(|gap| gap.map(|gap| (gap.since.as_secs(), gap.is_first)))
         };
         assert_eq!(run(0..2, 0, false), [Some((0, true)); 2]);
@@ -134,5 +139,21 @@ mod tests {
         run(30..35, 2, true);
         run(35..44, 3, true);
         assert_eq!(run(60..62, 3, false), [Some((60, false)), Some((19, false))]);
+    }
+
+    #[test]
+    fn cluster_that_returns_as_a_passive_one_has_no_gap_at_its_failback() {
+        for (returned_as, has_gap) in [(Role::Active, true), (Role::Passive, false)] {
+            let mut state = State::default();
+            for (second, has_quorum, role) in [
+                (0, true, Role::Active),
+                (22, false, Role::Active),
+                (23, true, returned_as),
+                (24, true, Role::Active),
+            ] {
+                state.check(Duration::from_secs(second), 1, has_quorum, role);
+            }
+            assert_eq!([state.leaderless.is_some(), state.unsettled.is_some()], [has_gap; 2]);
+        }
     }
 }
