@@ -6,6 +6,7 @@
 
 size=${MESHKIT_LONG_SIZE:-10}
 PROGRESS=$TARGET_DIR/long
+SIMULATOR=$TARGET_DIR/simulation/meshkit-chaos
 
 first_seed() {
     local commit
@@ -60,8 +61,19 @@ resume() {
     done
 }
 
+# Builds the optimised simulator. Fails unless its seeds replay in the dev build, which its reports name.
+build_simulator() {
+    local arguments=(services --seed "$(first_seed)" --trace)
+    cargo_build --profile simulation -p meshkit-chaos
+    cmp <("$SIMULATOR" "${arguments[@]}") <("$PROGRAMS/meshkit-chaos" "${arguments[@]}") ||
+        { echo "check: meshkit-chaos ${arguments[*]} differs between the profiles dev and simulation" >&2 && return 1; }
+}
+
 # Fails unless a test or an invariant catches every planted bug. Each seed has its own deadline.
-step_plants() { check_tested_plants && "$PROGRAMS/meshkit-chaos" plants --jobs "$(nproc)"; }
+step_plants() {
+    build_simulator
+    check_tested_plants && "$SIMULATOR" plants --jobs "$(nproc)"
+}
 
 # Fails unless the test of each such bug passes without it, and fails with it.
 check_tested_plants() {
@@ -93,7 +105,8 @@ step_fuzz() {
 # Runs new seeds of all scenarios. Its record lets it continue after an interruption.
 step_campaign() {
     choose_seed
-    "$PROGRAMS/meshkit-chaos" campaign --record "$PROGRESS/seeds-$seed.tsv" --commit "$CODE" --from "$seed" \
+    build_simulator
+    "$SIMULATOR" campaign --record "$PROGRESS/seeds-$seed.tsv" --commit "$CODE" --from "$seed" \
         --count $((size * 50)) --minutes $((size * 10)) --jobs "$(nproc)"
 }
 
