@@ -512,13 +512,15 @@ fn pause_of_leases_lasts_until_the_next_heartbeat_of_an_owner() {
 fn silent_owner_may_keep_the_lease_of_a_lost_history_while_no_leader_watches() {
     let mut leader = Leader::new(2, Ownership::Exclusive);
     (leader.is_paused, leader.cut_ms) = (true, Some(leader.wall_ms()));
+    leader.report(1).lease_epoch = leader.world.state.mesh.epoch().0;
     leader.peers.remove(&0);
     set_health(&mut leader.world, 0, Health::Suspect);
     leader.wait(8_000);
     let lost_ms = leader.wall_ms();
     leader.world.now_ms += 20_000;
     leader.elect();
-    (leader.leaderless_ms, leader.is_paused) = (20_000, false);
+    leader.peers.clear();
+    leader.leaderless_ms = 20_000;
     leader.wait(5_000);
     let outage = leader.past_outage(leader.shard_of(0), lost_ms + 15_000);
     assert_eq!(outage.map(|outage| outage.state), Some(State::Uncertain));
