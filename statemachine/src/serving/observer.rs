@@ -362,13 +362,13 @@ impl Observer {
         for (id, memory) in &mut self.namespaces {
             let starts = self.live.observed.get(id).into_iter().flat_map(|one| &one.starts);
             let since_ms = starts.map(|start| start.since_ms).min();
-            if since_ms.is_some_and(|since_ms| now.wall_ms >= since_ms + NOTABLE_MS) {
+            let may_be_older = |at_ms| self.unwatched.as_ref().is_some_and(|one| one.may_hide_start(id, at_ms));
+            if since_ms.is_some_and(|since_ms| now.wall_ms >= since_ms + NOTABLE_MS)
+                || memory.tracks.unserved_since_ms().is_some_and(may_be_older)
+            {
                 memory.recovered_ms = now.mesh_time_ms + RECOVERY_MS;
             }
-            let unwatched = self.unwatched.as_ref().zip(since_ms);
-            if now.mesh_time_ms < memory.recovered_ms
-                || unwatched.is_some_and(|(one, at_ms)| one.may_hide_start(id, at_ms))
-            {
+            if now.mesh_time_ms < memory.recovered_ms || since_ms.is_some_and(may_be_older) {
                 self.live.recovering.insert(id.clone());
             }
         }

@@ -231,6 +231,15 @@ impl Tracks {
         self.0.is_empty()
     }
 
+    /// Returns the earliest start of the lasting outages that were more than a doubt.
+    pub fn unserved_since_ms(&self) -> Option<u64> {
+        let certain = self
+            .0
+            .values()
+            .filter(|one| one.was_unserved && one.served_ms.is_none());
+        certain.map(|one| one.start.since_ms).min()
+    }
+
     /// Returns all times, so that they can follow a jump of the clock.
     pub fn times_mut(&mut self) -> impl Iterator<Item = &mut u64> {
         self.0.values_mut().flat_map(|track| {

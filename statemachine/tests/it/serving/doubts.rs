@@ -444,6 +444,27 @@ fn outage_that_may_have_begun_without_a_leader_counts_at_once() {
 }
 
 #[test]
+fn short_outage_has_a_recovery_if_its_start_may_be_hidden() {
+    let starting = vec![obstacle(ObstacleKind::Starting)];
+    for (leaderless_ms, obstacles, is_recovering) in [
+        (6_000, starting.clone(), true),
+        (6_000, Vec::new(), false),
+        (1_000, starting, false),
+    ] {
+        let mut leader = Leader::new(1, Ownership::Exclusive);
+        leader.world.now_ms += leaderless_ms;
+        leader.elect();
+        (leader.leaderless_ms, leader.hears_retries) = (leaderless_ms, true);
+        leader.report(0).obstacles = obstacles;
+        leader.wait(2_000);
+        leader.hears_retries = false;
+        leader.report(0).obstacles.clear();
+        leader.wait(3_000);
+        assert_eq!(leader.live.recovering.contains(&orders()), is_recovering);
+    }
+}
+
+#[test]
 fn recovery_outlasts_an_election() {
     for (after_ms, is_recovering) in [(2_000, true), (7_000, false)] {
         let mut leader = Leader::new(1, Ownership::Exclusive);
