@@ -43,6 +43,13 @@ fn seeds_with_an_election_during_a_stuck_watch_hold() {
 }
 
 #[test]
+fn new_node_that_replays_the_log_only_warns_of_past_outages() {
+    let log = trace("services", 88_949_413);
+    let status = "node 4 said degraded [warning SHARDS_UNSERVED orders orders, warning LEADER_UNREACHABLE]";
+    assert!(log.contains(status), "{log}");
+}
+
+#[test]
 fn source_that_is_lost_after_its_hand_over_returns_with_a_tail() {
     let log = trace("regions --scenario handed-over-source-lost", 249);
     assert!(

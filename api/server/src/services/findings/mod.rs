@@ -239,7 +239,9 @@ impl Api {
         let lacks_reports = !self.core.is_leader()
             || live.is_none_or(|live| live.has_unheard || now_ms.abs_diff(live.at_ms) > REPORTS_AGE_MAX_MS);
         let is_active = status.quorum && !self.core.is_standby();
-        if lacks_reports && is_active && self.core.handle.view().state().mesh.uses_heartbeats() {
+        // A follower that still replays the log may not have reached the first heartbeat.
+        let is_replaying = !self.core.is_leader() && !self.core.status.borrow().start_recorded;
+        if lacks_reports && is_active && (is_replaying || self.core.handle.view().state().mesh.uses_heartbeats()) {
             let summary = match self.core.is_leader() {
                 true => "the leader lacks the latest reports of peers".to_owned(),
                 false => "the leader did not respond".to_owned(),
