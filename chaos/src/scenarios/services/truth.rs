@@ -42,7 +42,9 @@ pub(super) struct Truth {
 
 impl Truth {
     /// Records that exactly these gaps are open now.
-    fn record(&mut self, gaps: Vec<GapId>) {
+    ///
+    /// The history dates a deletion by its proposal, which a later leader may commit. It has no outage after that time.
+    fn record(&mut self, gaps: Vec<GapId>, deleted_at: impl Fn(&str) -> Option<Duration>) {
         let (now, mut ended) = (clock::now(), std::mem::take(&mut self.open));
         for id in gaps {
             let from = ended.remove(&id).unwrap_or(now);
@@ -50,14 +52,25 @@ impl Truth {
         }
         ended.retain(|_, from| *from + RESOLUTION <= now);
         for ((namespace, key, must_be_reported), from) in ended {
-            self.accounts.gaps.push(Gap {
-                namespace: namespace.to_string(),
-                key: key.to_string(),
-                during: from..now,
-                must_be_reported,
-            });
+            let until = deleted_at(&namespace).map_or(now, |at| at.clamp(from, now));
+            let parts = [(from..until, must_be_reported), (until..now, false)];
+            for (during, must_be_reported) in parts.into_iter().filter(|(during, _)| !during.is_empty()) {
+                self.accounts.gaps.push(Gap {
+                    namespace: namespace.to_string(),
+                    key: key.to_string(),
+                    during,
+                    must_be_reported,
+                });
+            }
         }
     }
+}
+
+/// Returns the time at which a namespace's running deletion was proposed.
+fn deleted_at(mesh: &MeshState, id: &str) -> Option<Duration> {
+    let namespace = mesh.namespace(&id.parse().ok()?)?;
+    let at_ms = namespace.meta.changed_wall_ms.saturating_sub(clock::EPOCH_MS);
+    (namespace.phase == NamespacePhase::Deleting).then(|| Duration::from_millis(at_ms))
 }
 
 impl World {
@@ -83,7 +96,7 @@ impl World {
             let keys = self.workload.evidence.keys.iter();
             let gaps = keys.filter_map(|key| self.probe_key(&state.mesh, key));
             let gaps = gaps.chain(self.probe_ranges(&state.mesh)).collect();
-            self.workload.truth.record(gaps);
+            self.workload.truth.record(gaps, |id| deleted_at(&state.mesh, id));
         }
         if !is_due {
             return Ok(());
@@ -207,7 +220,7 @@ impl World {
     /// Ends the probes, and asks `mesh why` about each key that had an outage.
     pub(super) fn check_truth(&mut self) -> Vec<(&'static str, Findings)> {
         let truth = &mut self.workload.truth;
-        truth.record(Vec::new());
+        truth.record(Vec::new(), |_| None);
         truth.next_probe = Duration::MAX;
         let namespaces = self.workload.namespaces.iter();
         let mut accounts = Accounts {
@@ -243,5 +256,23 @@ impl World {
             accounts.timelines.insert(id, self.join(call)??.message);
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn outage_counts_until_the_proposal_of_a_deletion() {
+        for (deleted_s, end_s) in [(None, Some(40)), (Some(25), Some(25)), (Some(5), None)] {
+            let mut truth = Truth::default();
+            for (second, gaps) in [(10, vec![("orders".into(), "key".into(), true)]), (40, Vec::new())] {
+                clock::set_stepped_time(Duration::from_secs(second));
+                truth.record(gaps, |_| deleted_s.map(Duration::from_secs));
+            }
+            let outage = truth.accounts.outages().last();
+            assert_eq!(outage.map(|gap| gap.during.end.as_secs()), end_s);
+        }
     }
 }
