@@ -46,7 +46,7 @@ struct Transfer {
 
 /// The snapshots that are sent to a node while it is rebuilt.
 pub(super) struct Transfers {
-    node: NodeId,
+    pub node: NodeId,
     until: ThrottleEnd,
     current: Option<Transfer>,
     /// Number of snapshots that the log has outgrown.

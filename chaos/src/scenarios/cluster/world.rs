@@ -191,7 +191,9 @@ impl World {
             *syncs = now;
             let handle = machine.handle();
             let index = handle.and_then(|handle| handle.view().applied_index()).unwrap_or(0);
-            let installed_snapshot = index > *applied + SNAPSHOT_JUMP;
+            // The snapshot of an early rebuild is shorter than the jump.
+            let rebuilt = self.workload.transfers.as_ref().map(|transfers| transfers.node.0);
+            let installed_snapshot = index > *applied + SNAPSHOT_JUMP || (index > 0 && rebuilt == Some(machine.node));
             *applied = index;
             if installed_snapshot {
                 let copies = single::copy_disks(&machine.log, &machine.state);
