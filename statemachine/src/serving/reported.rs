@@ -323,7 +323,9 @@ impl<'a> Reader<'a> {
             return self.add_unstarted(namespace, &entry);
         }
         self.doubt_replaced(namespace, obstacle, &entry);
-        let mut parts = BTreeMap::from_iter(obstacle.shards.is_empty().then(|| (entry.since_ms, Vec::new())));
+        let heartbeat = entry.owner.as_ref().and_then(|owner| self.input.reports.get(owner));
+        let whole = ((entry.since_ms, entry.is_certain), Vec::new());
+        let mut parts = BTreeMap::from_iter(obstacle.shards.is_empty().then_some(whole));
         for shard in obstacle
             .shards
             .iter()
@@ -347,13 +349,17 @@ impl<'a> Reader<'a> {
                 && (is_stopping || !needs_move)
                 && let Some(range) = mesh.range_of(shard)
             {
-                parts.entry(since_ms).or_default().push((range.first, range.last));
+                // A peer that has not seen the resize still speaks of the earlier keys.
+                let is_unseen = heartbeat.is_some_and(|one| lacks(one, shard.meta.created.revision));
+                let keys = parts.entry((since_ms, entry.is_certain && !is_unseen)).or_default();
+                keys.push((range.first, range.last));
             }
         }
-        for (since_ms, mut keys) in parts {
+        for ((since_ms, is_certain), mut keys) in parts {
             join_ranges(&mut keys);
             let part = Observation {
                 since_ms,
+                is_certain,
                 keys,
                 ..entry.clone()
             };

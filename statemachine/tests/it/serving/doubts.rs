@@ -546,3 +546,19 @@ fn silent_owner_may_keep_the_lease_of_a_lost_history_while_no_leader_watches() {
     let outage = leader.past_outage(leader.shard_of(0), lost_ms + 15_000);
     assert_eq!(outage.map(|outage| outage.state), Some(State::Uncertain));
 }
+
+#[test]
+fn report_about_a_number_is_a_doubt_if_its_peer_has_not_seen_that_shard() {
+    for (lag, state) in [(0, State::Unserved), (1, State::Uncertain)] {
+        let mut leader = Leader::new(1, Ownership::Exclusive);
+        let created = shard(&leader.world, 0).meta.created.revision;
+        leader.report(0).seen_revision = statemachine::Revision(created.0 - lag);
+        leader.report(0).obstacles = vec![Obstacle {
+            namespace: Some(orders()),
+            shards: vec![0],
+            ..obstacle(ObstacleKind::Starting)
+        }];
+        leader.wait(2_000);
+        assert_eq!(leader.sees(0).map(|(state, ..)| state), Some(state));
+    }
+}
