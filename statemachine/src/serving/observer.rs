@@ -258,9 +258,9 @@ impl Observer {
                 .owner
                 .as_ref()
                 .map(|owner| input.reports.get(owner).map(Arc::as_ref));
-            // It has ended at an unknown time while no leader watched.
+            // It has ended at an unknown time while no leader watched. A silence has not.
             let is_outdated = heartbeat.map_or(has_resumed && entry.cause == Cause::LeasesPaused, |one| {
-                resumption.is_outdated(one) && entry.since_ms < lost_ms
+                resumption.is_outdated(one) && entry.since_ms < lost_ms && entry.cause != Cause::OwnerSilent
             });
             if is_outdated {
                 // A short-lived leader may have seen it begin.
@@ -409,8 +409,9 @@ impl Observer {
 /// Returns the expiry of all leases during a time without a leader. A lost history may have granted longer ones.
 fn expiry(input: &Input<'_>) -> Observation {
     let expired_ms = input.expired_ms();
+    let lost_ms = input.now.wall_ms.saturating_sub(input.leaderless_ms);
     Observation {
-        is_certain: expired_ms > 0 && !input.is_paused,
+        is_certain: expired_ms > 0 && !input.was_paused_since(lost_ms),
         ..Observation::new(Cause::ControlPlaneDown, input.now.wall_ms.saturating_sub(expired_ms))
     }
 }

@@ -42,6 +42,11 @@ impl Input<'_> {
         self.leaderless_ms.saturating_sub(self.longest_lease_ms)
     }
 
+    /// Returns true if leases have been paused since a wall time, so that some may have been from a lost history.
+    pub(super) fn was_paused_since(&self, since_ms: u64) -> bool {
+        self.is_paused || self.cut_ms >= Some(since_ms.saturating_sub(self.longest_lease_ms))
+    }
+
     /// Converts a recent mesh time of this leader.
     pub(super) fn wall_ms_of(&self, mesh_time_ms: u64) -> u64 {
         self.now

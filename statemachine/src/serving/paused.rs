@@ -20,8 +20,10 @@ pub(super) fn paused_owners<'a>(input: &Input<'a>, namespace: &'a Namespace) -> 
     };
     let peers = || mesh.peers_allowed_in(namespace).filter(|peer| wants_lease(peer));
     if peers().all(|peer| lease_epoch(peer).is_none_or(|epoch| epoch == 0)) {
-        let is_certain = peers().map(|peer| lease_epoch(peer).is_some()).max();
-        return Vec::from_iter(is_certain.map(|is_certain| (None, is_certain)));
+        // The shards of a suspect owner stay uncertain either way.
+        let unsuspected = peers().filter(|peer| peer.health != Health::Suspect);
+        let are_heard = unsuspected.map(|peer| lease_epoch(peer).is_some()).min();
+        return vec![(None, are_heard == Some(true))];
     }
     peers()
         .filter(|peer| lease_epoch(peer) != Some(mesh.epoch().0) && mesh.owned_count(&peer.id) > 0)

@@ -71,9 +71,10 @@ impl Unwatched {
             .saturating_sub(mesh.settings().presence_suspect_after_ms);
         let (mut owners, mut dead) = (BTreeMap::<_, BTreeSet<_>>::new(), BTreeMap::<_, Vec<_>>::new());
         for peer in mesh.peers_after(None) {
-            // A short-lived leader may have found it suspect or dead, and not have recorded its doubts.
             let from_ms = match peer.health {
-                Health::Suspect if is_long => since_ms,
+                // No leader has seen its lease end.
+                Health::Suspect if is_long => 0,
+                // A short-lived leader may have found it dead, and not have recorded its doubts.
                 Health::Dead if is_long && !peer.is_stopped() => lost_ms.min(input.unrecorded_ms),
                 _ => lost_ms,
             };
@@ -101,7 +102,7 @@ impl Unwatched {
                 namespaces.entry(id.clone()).or_default().push(namespace.clone());
             }
         }
-        let was_paused = input.is_paused || input.cut_ms >= Some(since_ms.saturating_sub(input.longest_lease_ms));
+        let was_paused = input.was_paused_since(since_ms);
         let unconfirmed = owners.keys().filter(|id| {
             let mut stored = mesh.observations(id).into_iter().flat_map(|one| &one.entries);
             is_long && (was_paused || stored.any(|one| is_relapse(one) && !one.is_certain && one.until_ms.is_none()))

@@ -531,19 +531,28 @@ fn pause_of_leases_lasts_until_the_next_heartbeat_of_an_owner() {
 
 #[test]
 fn silent_owner_may_keep_the_lease_of_a_lost_history_while_no_leader_watches() {
-    let mut leader = Leader::new(2, Ownership::Exclusive);
-    (leader.is_paused, leader.cut_ms) = (true, Some(leader.wall_ms()));
-    leader.report(1).lease_epoch = leader.world.state.mesh.epoch().0;
-    leader.peers.remove(&0);
-    set_health(&mut leader.world, 0, Health::Suspect);
-    leader.wait(8_000);
-    let lost_ms = leader.wall_ms();
-    leader.world.now_ms += 20_000;
-    leader.elect();
-    leader.peers.clear();
-    leader.leaderless_ms = 20_000;
+    for (peers, is_still_paused) in [(1, false), (2, true)] {
+        let mut leader = Leader::new(peers, Ownership::Exclusive);
+        (leader.is_paused, leader.cut_ms) = (true, Some(leader.wall_ms()));
+        leader.report(peers - 1).lease_epoch = leader.world.state.mesh.epoch().0;
+        let lost_ms = leader.lose_after_suspicion();
+        leader.is_paused = is_still_paused;
+        leader.wait(5_000);
+        let outage = leader.past_outage(leader.shard_of(0), lost_ms + 15_000);
+        assert_eq!(outage.map(|outage| outage.state), Some(State::Uncertain), "{peers}");
+    }
+}
+
+#[test]
+fn silent_owner_may_keep_the_lease_of_a_former_setting_while_no_leader_watches() {
+    let mut leader = Leader::new(1, Ownership::Exclusive);
+    leader.former_lease_ms = Some(27_000);
+    let lost_ms = leader.lose_after_suspicion();
+    leader.wait(1_000);
+    // A survivor withdraws the general doubt about that time.
+    leader.report(0);
     leader.wait(5_000);
-    let outage = leader.past_outage(leader.shard_of(0), lost_ms + 15_000);
+    let outage = leader.past_outage(0, lost_ms + 10_000);
     assert_eq!(outage.map(|outage| outage.state), Some(State::Uncertain));
 }
 
@@ -561,4 +570,18 @@ fn report_about_a_number_is_a_doubt_if_its_peer_has_not_seen_that_shard() {
         leader.wait(2_000);
         assert_eq!(leader.sees(0).map(|(state, ..)| state), Some(state));
     }
+}
+
+#[test]
+fn peer_without_a_lease_does_not_speak_for_an_unheard_one_in_the_pause() {
+    let mut leader = Leader::new(2, Ownership::Exclusive);
+    leader.elect();
+    leader.is_paused = true;
+    leader.peers.remove(&0);
+    let states = |leader: &Leader| [0, 1].map(|peer| leader.sees(leader.shard_of(peer)).unwrap().0);
+    leader.wait(3_000);
+    assert_eq!(states(&leader)[0], State::Uncertain);
+    set_health(&mut leader.world, 0, Health::Suspect);
+    leader.wait(PASS_MS);
+    assert_eq!(states(&leader), [State::Uncertain, State::Unserved]);
 }

@@ -133,6 +133,19 @@ impl Leader {
         (self.observer, self.heard) = Default::default();
     }
 
+    /// Suspects peer 0, and is lost for 20 s a while later. Returns the time of that loss.
+    fn lose_after_suspicion(&mut self) -> u64 {
+        self.peers.remove(&0);
+        set_health(&mut self.world, 0, Health::Suspect);
+        self.wait(8_000);
+        let lost_ms = self.wall_ms();
+        self.world.now_ms += 20_000;
+        self.elect();
+        self.peers.clear();
+        self.leaderless_ms = 20_000;
+        lost_ms
+    }
+
     fn report(&mut self, peer: u8) -> &mut Report {
         self.peers.entry(peer).or_default()
     }
