@@ -210,11 +210,11 @@ impl Coverage {
             .saturating_sub(groups.map(|group| group.width).sum())
     }
 
-    /// Returns the share of keys that are known to be served, in millionths. Disabled shards do not count.
+    /// Returns the share of keys without an outage that `counts`, in millionths. It omits disabled shards.
     #[must_use]
-    pub fn served_ppm(&self) -> u32 {
+    pub fn served_ppm(&self, counts: impl Fn(&Outage) -> bool) -> u32 {
         let enabled = self.width_without(|outage| outage.cause == Cause::Disabled);
-        let share = (self.width_without(|_| true) * 1_000_000).checked_div(enabled);
+        let share = (self.width_without(counts) * 1_000_000).checked_div(enabled);
         share.and_then(|share| u32::try_from(share).ok()).unwrap_or(1_000_000)
     }
 

@@ -62,6 +62,12 @@ impl Outage {
             && self.cause != Cause::OwnerSilent
     }
 
+    /// Returns true if it is a doubt that the owner's next heartbeats may still clear.
+    #[must_use]
+    pub fn is_fresh_doubt(&self, now_ms: u64) -> bool {
+        self.state == State::Uncertain && now_ms.saturating_sub(self.since_ms) < NOTABLE_MS
+    }
+
     /// Returns true if it deserves at least a warning.
     #[must_use]
     pub fn is_notable(&self, settings: &Settings, now_ms: u64) -> bool {

@@ -37,6 +37,26 @@ fn acknowledge(leader: &mut Leader, index: u32) {
     run(&mut leader.world, command);
 }
 
+/// Returns the served share, and the same without fresh doubts.
+fn served_ppm(leader: &Leader) -> (u32, u32) {
+    let survey = leader.judge().survey();
+    let coverage = &survey.namespaces[&orders()];
+    let settled = coverage.served_ppm(|outage| !outage.is_fresh_doubt(survey.at_ms));
+    (coverage.served_ppm(|_| true), settled)
+}
+
+#[test]
+fn doubt_after_a_failover_is_fresh_until_heartbeats_are_overdue() {
+    let mut leader = service(2);
+    leader.elect();
+    leader.peers.clear();
+    leader.is_paused = true;
+    leader.wait(3_000);
+    assert_eq!(served_ppm(&leader), (0, 1_000_000));
+    leader.wait(3_000);
+    assert_eq!(served_ppm(&leader), (0, 0));
+}
+
 #[test]
 fn crash_shows_at_once_and_a_quick_restart_writes_nothing() {
     let mut leader = service(2);
@@ -44,7 +64,7 @@ fn crash_shows_at_once_and_a_quick_restart_writes_nothing() {
     leader.crash(0);
     leader.report(1).obstacles = vec![unreachable(0)];
     assert_eq!(leader.sees(index), Some((Unserved, Cause::OwnerCrashed, 0)));
-    assert_eq!(leader.judge().survey().namespaces[&orders()].served_ppm(), 500_000);
+    assert_eq!(served_ppm(&leader), (500_000, 500_000));
     leader.wait(3_000);
     leader.report(1).obstacles[0].lasted_ms = Some(3_000);
     leader.restart(0);

@@ -6,7 +6,7 @@ use proto::v1::service::Peers;
 use statemachine::{
     MeshState,
     record::{Health, Namespace, NamespacePhase},
-    serving::{Cause, Group, Judge, Live, Survey, Traffic},
+    serving::{Cause, Group, Judge, Live, Outage, Survey, Traffic},
 };
 
 /// The services at one moment. A service exists while it has a namespace.
@@ -47,19 +47,21 @@ impl<'a> Catalog<'a> {
             .map_or(&[], |coverage| &coverage.groups)
     }
 
-    /// Returns the share of a namespace's key hashes that is served.
-    pub(super) fn served_in(&self, namespace: &Namespace) -> f64 {
+    /// Returns the share of a namespace's key hashes without an outage that `counts`.
+    pub(super) fn served_in(&self, namespace: &Namespace, counts: impl Fn(&Outage) -> bool) -> f64 {
         let coverage = self.survey.namespaces.get(&namespace.id);
-        coverage.map_or(1.0, |coverage| f64::from(coverage.served_ppm()) / 1e6)
+        coverage.map_or(1.0, |coverage| f64::from(coverage.served_ppm(counts)) / 1e6)
     }
 
     /// Returns the mean share of the service's namespaces, except for those that are wholly disabled.
-    pub(super) fn served(&self, service: &str) -> f64 {
+    pub(super) fn served(&self, service: &str, counts: impl Fn(&Outage) -> bool) -> f64 {
         let is_all_disabled = |group: &Group| group.outage.cause == Cause::Disabled && group.width == 1 << 64;
         let namespaces = self.namespaces.get(service).into_iter().flatten();
         let (sum, count) = namespaces
             .filter(|one| !self.groups(one).iter().any(is_all_disabled))
-            .fold((0.0, 0_u32), |(sum, count), one| (sum + self.served_in(one), count + 1));
+            .fold((0.0, 0_u32), |(sum, count), one| {
+                (sum + self.served_in(one, &counts), count + 1)
+            });
         sum / f64::from(count.max(1))
     }
 

@@ -106,7 +106,7 @@ fn bound(mut series: Vec<Series<'_>>, merge: fn(f64, f64) -> f64) -> Vec<Series<
 fn served<'a>(catalog: &Catalog<'a>) -> Vec<Series<'a>> {
     let mut series = Vec::from_iter(catalog.namespaces.values().flatten().map(|&one| {
         let labels = vec![("service", one.service_name()), ("namespace", one.id.as_str())];
-        (labels, catalog.served_in(one))
+        (labels, catalog.served_in(one, |_| true))
     }));
     series.sort_by(|one, other| one.1.total_cmp(&other.1));
     bound(series, f64::min)

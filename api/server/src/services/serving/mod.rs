@@ -8,7 +8,7 @@ mod trends;
 use std::{sync::Arc, time::Duration};
 
 use proto::v1::{self, serving_service_server::ServingService};
-use statemachine::{MeshState, ServiceId};
+use statemachine::{MeshState, ServiceId, serving::Outage};
 use tonic::{Request, Response, Status};
 
 pub(super) use self::trends::Trends;
@@ -128,9 +128,11 @@ impl Api {
         }
         let view = self.core.handle.view();
         let catalog = self.catalog(&view.state().mesh);
+        // A sample cannot be withdrawn.
+        let counts = |outage: &Outage| !outage.is_fresh_doubt(catalog.survey.at_ms);
         let readings = catalog
             .names()
-            .map(|name| (name, catalog.served(name), catalog.traffic(name)));
+            .map(|name| (name, catalog.served(name, counts), catalog.traffic(name)));
         self.trends.record(self.core.clock.wall_ms(), readings);
         for name in catalog.names() {
             if let Some((gap_ms, served)) = catalog.time_without_leases(name) {

@@ -60,7 +60,7 @@ impl<'a> Summaries<'a> {
         Some(v1::Service {
             name: name.to_owned(),
             health: health.to_owned(),
-            served: catalog.served(name),
+            served: catalog.served(name, |_| true),
             namespaces: namespaces.iter().map(|one| one.id.to_string()).collect(),
             shards: shards.fold(0, u32::saturating_add),
             peers: Some(catalog.peers(name)),
