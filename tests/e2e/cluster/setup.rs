@@ -191,6 +191,8 @@ fn second_region_of_a_new_or_a_running_mesh_takes_over_by_itself() {
         wait_for("status -o json", "AUTO_FAILOVER_USED");
         site.run(&format!("{mesh} namespaces create orders --shards 4"));
         wait_for("audit list --actor system:auto-failover", "clusters.promote");
+        let raised = site.run(&format!("{mesh} config set presence.lease=60s --reason test --yes"));
+        assert!(raised.contains("all services start no shard for 67 s"), "{raised}");
     }
 }
 

@@ -1,4 +1,4 @@
-//! Describes when a change of `presence.lease` takes effect.
+//! Describes when a change of `presence.lease` takes effect, and what it costs.
 
 use api_input::duration::humanize_ms;
 use proto::v1;
@@ -25,7 +25,14 @@ pub(super) fn describe(before: &MeshState, after: &Settings) -> Option<v1::Lease
             true => "once every passive cluster has this change",
             false => "at each peer's next heartbeat",
         };
-        (0, vec![format!("the lease of {new} takes effect {when}")])
+        let mut notes = vec![format!("the lease of {new} takes effect {when}")];
+        if before.is_replicated() {
+            let pause_s = terms.expiry_ms(terms.lease_ms) / 1000;
+            notes.push(format!(
+                "after an emergency failover, the peers of all services start no shard for {pause_s} s"
+            ));
+        }
+        (0, notes)
     };
     Some(v1::LeaseChange {
         takes_effect_after: Some(convert::duration(after_ms)),
