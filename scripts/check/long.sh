@@ -63,9 +63,11 @@ resume() {
 
 # Builds the optimised simulator. Fails unless its seeds replay in the dev build, which its reports name.
 build_simulator() {
-    local arguments=(services --seed "$(first_seed)" --trace)
+    local arguments=(services --seed "$(first_seed)" --trace) trace=$log/$step.trace
     cargo_build --profile simulation -p meshkit-chaos
-    cmp <("$SIMULATOR" "${arguments[@]}") <("$PROGRAMS/meshkit-chaos" "${arguments[@]}") ||
+    "$SIMULATOR" "${arguments[@]}" >"$trace" || true
+    [[ -s $trace ]] || { echo "check: meshkit-chaos ${arguments[*]} printed nothing" >&2 && return 1; }
+    cmp "$trace" <("$PROGRAMS/meshkit-chaos" "${arguments[@]}") ||
         { echo "check: meshkit-chaos ${arguments[*]} differs between the profiles dev and simulation" >&2 && return 1; }
 }
 
