@@ -131,7 +131,7 @@ async def test_join_timeout_names_the_obstacle_and_leaves(wire: FakeWire, call: 
     with pytest.raises(MeshError, match=f"{code}: cannot join service orders within 30 s"):
         await join()
     assert 30 <= clock().now < 31
-    assert wire.has_left == (call != "join")
+    assert wire.has_left == wire.has_failed == (call != "join")
 
 
 @virtual
@@ -139,7 +139,7 @@ async def test_cancelled_join_leaves(wire: FakeWire) -> None:
     wire.errors["watch"] = "unavailable"
     with pytest.raises(asyncio.TimeoutError):
         await asyncio.wait_for(join(), 3)
-    assert wire.has_left
+    assert wire.has_left and not wire.has_failed
 
 
 @virtual

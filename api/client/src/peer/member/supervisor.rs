@@ -58,7 +58,8 @@ impl Supervisor {
     pub(super) async fn run(mut self) -> Result<()> {
         let mut leave = None;
         let result = self.run_membership(&mut leave).await;
-        let has_failed = self.has_failed.load(Ordering::Acquire) || (result.is_err() && self.pending_join.is_none());
+        let is_cancelled = self.pending_join.as_ref().is_some_and(oneshot::Sender::is_closed);
+        let has_failed = self.has_failed.load(Ordering::Acquire) || (result.is_err() && !is_cancelled);
         // An invalid secret means that an earlier attempt succeeded, or that the mesh has dropped the peer.
         if let Some(leave) = leave
             && let Err(error) = leave(has_failed).await

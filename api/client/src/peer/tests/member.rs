@@ -98,6 +98,7 @@ async fn join_without_a_heartbeat_or_a_view_fails_and_leaves() {
         assert!(error.detail().contains(missing), "{error}");
         assert!(error.detail().contains(heartbeat.or(watch).unwrap()), "{error}");
         assert_eq!(mesh.log_after(0).await, ["leave"]);
+        assert!(mesh.state().has_crashed);
         assert_nothing_runs(&mesh).await;
     }
 }
@@ -144,6 +145,7 @@ async fn cancelled_join_leaves_if_it_was_registered() {
         mesh.state().watch_error = Some("unavailable");
         assert!(timeout(Duration::from_millis(after_ms), mesh.member()).await.is_err());
         assert_eq!(mesh.log_after(1).await, log);
+        assert!(!mesh.state().has_crashed);
         assert_nothing_runs(&mesh).await;
     }
 }

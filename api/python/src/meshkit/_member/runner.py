@@ -99,7 +99,7 @@ class Runner:
             _log.error("internal error in the member", exc_info=error)
             error = MeshError("internal", f"internal error in the member: {error!r}")
         self.error = self.error or error
-        self.has_failed |= self._has_joined
+        self.has_failed = True
         self.shared.claims.obstacles.on_failure(str(self.error))
         self.stop()
 
