@@ -188,6 +188,19 @@ def test_routed_process_of_each_shard_saves_before_its_shard_moves(service: Serv
     request(second.port, "/echo/k0").json()
 
 
+def test_shard_with_a_request_starts_before_the_others(service: Service) -> None:
+    service.create(64)
+    keys = (v1.LocateShardRequest(namespace=service.name, key=f"k{number}") for number in range(10_000))
+    key = next(one.key for one in keys if service.admin.locate_shard(one).shard == 60)
+    # One process starts at a time, and every other shard's uses up its turn.
+    service.prefix = ["taskset", "-c", str(min(os.sched_getaffinity(0)))]
+    command = in_shell(service, f'echo {{shard}} >>"{service.folder}/starts"; [ {{shard}} = 60 ] || exec sleep 600')
+    port = free_port()
+    per_shard(service, "a", "--listen", f"{HOST}:{port}", "--key", "path:2", command=tuple(command))
+    assert request(port, f"/echo/{key}").status == 200
+    assert service.lines("starts").index("60") < 30
+
+
 def test_placeholders_that_cannot_work_are_refused(service: Service) -> None:
     service.mesh.cli("namespaces", "create", service.name, "--service", service.name, "--wait")
     start = ("agent", "--service", service.name, "--per-shard")

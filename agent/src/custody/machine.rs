@@ -112,6 +112,8 @@ struct Gate {
     closed_at: Duration,
     /// A move reopens only once, so that no series of slow clients prevents it.
     may_reopen: bool,
+    /// True once a request has had to wait for its start.
+    is_requested: bool,
 }
 
 struct Work<C> {
@@ -151,8 +153,8 @@ pub(super) struct Machine<C> {
     pub hand_over: Option<Range<Duration>>,
     /// The output: the work that must end now.
     pub cuts: Vec<C>,
-    /// The output: true if the work that waits at a gate should try again.
-    pub has_opened: bool,
+    /// The output: true if those that wait on a gate should look again.
+    pub has_changed: bool,
 }
 
 fn ids(scope: &Scope) -> impl RangeBounds<WorkId> + use<> {
@@ -202,7 +204,7 @@ impl<C> Machine<C> {
             gates: BTreeMap::new(),
             hand_over: None,
             cuts: Vec::new(),
-            has_opened: false,
+            has_changed: false,
         }
     }
 
@@ -215,7 +217,10 @@ impl<C> Machine<C> {
         is_nested: bool,
         cutter: C,
     ) -> Result<(WorkId, Option<Grant>), Obstacle> {
-        if self.gates.values().any(|gate| gate.blocks(slot, is_nested)) {
+        if let Some(gate) = self.gates.values_mut().find(|gate| gate.blocks(slot, is_nested)) {
+            if gate.purpose == Purpose::Start && !gate.is_requested {
+                (gate.is_requested, self.has_changed) = (true, true);
+            }
             return Err(Obstacle::Gate);
         }
         let grant = self.choose_grant(now, slot, current)?;
@@ -336,6 +341,10 @@ impl<C> Machine<C> {
             .any(|gate| gate.purpose == Purpose::Start && gate.scope.contains(&slot))
     }
 
+    pub fn is_requested(&self, gate: GateId) -> bool {
+        self.gates.get(&gate).is_some_and(|gate| gate.is_requested)
+    }
+
     pub fn add_gate(&mut self, now: Duration, scope: Scope, purpose: Purpose) -> GateId {
         let phase = match purpose {
             Purpose::Move => Phase::Admitting,
@@ -360,6 +369,7 @@ impl<C> Machine<C> {
                 since: now,
                 closed_at: now,
                 may_reopen: purpose == Purpose::Move,
+                is_requested: false,
             },
         );
         self.next_id
@@ -367,7 +377,7 @@ impl<C> Machine<C> {
 
     pub fn remove_gate(&mut self, id: GateId) {
         self.gates.remove(&id);
-        self.has_opened = true;
+        self.has_changed = true;
     }
 
     /// Takes a gate through all phases that are over. Returns its verdict, once it has one.
@@ -386,7 +396,7 @@ impl<C> Machine<C> {
             gate.phase = next;
             match next {
                 // The time limits of the closed gate still apply.
-                Phase::Reopened => (gate.may_reopen, self.has_opened) = (false, true),
+                Phase::Reopened => (gate.may_reopen, self.has_changed) = (false, true),
                 Phase::Closing => (gate.since, gate.closed_at) = (now, now),
                 _ => gate.since = now,
             }

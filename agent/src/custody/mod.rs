@@ -38,7 +38,7 @@ pub(crate) struct Custody {
     pub limits: Limits,
     started: Instant,
     machine: Mutex<Machine<Cutter>>,
-    /// Changes whenever a gate opens or a shard stops.
+    /// Changes whenever a gate opens, a shard stops, or a start gets its first request.
     changes: watch::Sender<()>,
     /// Set once the peer has joined.
     pub serving: OnceLock<Serving>,
@@ -110,7 +110,7 @@ impl Custody {
         let mut machine = self.machine.lock();
         let result = event(&mut machine, self.started.elapsed());
         machine.cuts.drain(..).for_each(|cutter| _ = cutter.signal.send(()));
-        if std::mem::take(&mut machine.has_opened) {
+        if std::mem::take(&mut machine.has_changed) {
             self.changes.send_replace(());
         }
         result
@@ -308,6 +308,14 @@ impl Drop for Work {
 }
 
 impl Gate {
+    /// Resolves once a request has had to wait for this start.
+    pub async fn requested(&self) {
+        let mut changes = self.custody.changes.subscribe();
+        while !self.custody.machine.lock().is_requested(self.id) {
+            changes.changed().await.ok();
+        }
+    }
+
     pub async fn verdict(&self) -> Verdict {
         loop {
             let verdict = until(|| self.custody.apply(|machine, now| machine.advance(now, self.id)));

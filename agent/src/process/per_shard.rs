@@ -50,6 +50,7 @@ impl PerShard {
             custody: Arc::clone(custody),
             health: options.health.clone(),
             starts: Semaphore::new(available_parallelism().map_or(1, NonZero::get)),
+            line: Semaphore::new(1),
             ready: Mutex::default(),
         });
         Arc::new(Self {

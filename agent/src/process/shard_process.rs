@@ -6,7 +6,7 @@ use api_client::{
     peer::{Member, Serving, Shard},
     shards::Token,
 };
-use futures::FutureExt as _;
+use futures::{FutureExt as _, future::OptionFuture};
 use parking_lot::Mutex;
 use statemachine_rules::backoff::Backoff;
 use tokio::{
@@ -39,6 +39,8 @@ pub(super) struct Routes {
     pub health: HealthOptions,
     /// Limits the processes that start at once.
     pub starts: Semaphore,
+    /// Lets only one process without requests wait for `starts`, so that those with requests overtake the others.
+    pub line: Semaphore,
     /// The healthy processes, by shard number.
     pub ready: Mutex<BTreeMap<u32, Arc<Upstream>>>,
 }
@@ -151,7 +153,12 @@ impl ShardProcess {
             return Ok((self.launch(run).map_err(unstarted)?, None));
         };
         self.member.serving().report_starting(&self.shard.key, true);
+        let place = tokio::select! {
+            place = routes.line.acquire() => Some(place),
+            Some(()) = OptionFuture::from(run.gate.as_ref().map(Gate::requested)) => None,
+        };
         let turn = routes.starts.acquire().await;
+        drop(place);
         // Each run tries another port, since closed connections can block the last one.
         let port = Port::reserve(&format!("{:?}", Instant::now())).map_err(unstarted)?;
         let upstream = Upstream::new(format!("127.0.0.1:{}", run.port.insert(port).number), &routes.health);

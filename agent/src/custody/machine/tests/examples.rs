@@ -136,7 +136,7 @@ fn download_that_began_during_a_move_holds_other_requests_for_one_second() {
             .unwrap();
         assert_eq!(world.jobs.len(), 2);
         world.play(&[Wait(1_000), Request(1), Wait(5_000)]).unwrap();
-        assert_eq!((world.jobs.len(), world.machine.has_opened), (3, true));
+        assert_eq!((world.jobs.len(), world.machine.has_changed), (3, true));
         // A second download does not open the gate again.
         world
             .play(&[Respond(0), download, Wait(2_000), Request(1), Respond(0)])
