@@ -129,7 +129,7 @@ impl Controller for Serving {
                 mesh,
                 reports: &reports,
                 ahead: &heartbeats.peers_ahead(),
-                is_paused: heartbeats.are_leases_paused(),
+                is_paused: heartbeats.are_leases_paused() != Some(false),
                 cut_ms: cut.and_then(|cut| wall_ms_of(&view, cut.fork.next())),
                 longest_lease_ms,
                 leaderless_ms,

@@ -84,6 +84,9 @@ pub trait Presence: Send + Sync + 'static {
     /// Returns true if every lease of the peer ends before a successor that joins at `now_ms` of mesh time can get one.
     fn lease_expired(&self, peer: &PeerId, known: ReplicatedHealth, now_ms: u64) -> bool;
 
+    /// Returns true if this node leads during the pause of leases.
+    fn are_leases_paused(&self) -> bool;
+
     /// Returns the last heartbeat of each of these peers, in the same order.
     fn heard(&self, peers: &[PeerId]) -> Vec<Option<HeartbeatState>>;
 

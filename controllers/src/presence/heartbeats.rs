@@ -253,9 +253,10 @@ impl HeartbeatTracker {
         self.0.lock().table.as_ref().map(Table::longest_lease_ms)
     }
 
-    /// Returns true during the pause of leases, and until this leader knows whether there is one.
-    pub(crate) fn are_leases_paused(&self) -> bool {
-        self.0.lock().table.as_ref().is_none_or(Table::is_paused)
+    /// Returns true during the pause of leases; `None` until this node leads and knows whether there is one.
+    #[must_use]
+    pub fn are_leases_paused(&self) -> Option<bool> {
+        self.0.lock().table.as_ref().map(Table::is_paused)
     }
 
     /// Returns the number of transitions into each health state since the process started.

@@ -33,6 +33,10 @@ impl ports::Presence for Presence {
         self.0.lease_expired(peer, known, now_ms)
     }
 
+    fn are_leases_paused(&self) -> bool {
+        self.0.are_leases_paused() == Some(true)
+    }
+
     fn heard(&self, peers: &[PeerId]) -> Vec<Option<HeartbeatState>> {
         self.0.states_of(peers)
     }

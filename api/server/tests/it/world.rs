@@ -57,6 +57,7 @@ pub struct Node {
     pub handle: Handle,
     pub refusals: Arc<RecordedRefusals>,
     pub facts: Arc<Facts>,
+    pub presence: Arc<TestPresence>,
     pub replicator: Arc<Replicator>,
     pub stop: CancellationToken,
     pub serving: Option<tokio::task::JoinHandle<()>>,
@@ -120,7 +121,7 @@ impl NodeFacts for Facts {
 }
 
 /// Tracks heartbeats as a leader's loop does, but never finds a peer overdue.
-pub struct TestPresence(Mutex<Table>);
+pub struct TestPresence(pub Mutex<Table>);
 
 impl Default for TestPresence {
     fn default() -> Self {
@@ -151,6 +152,10 @@ impl Presence for TestPresence {
 
     fn lease_expired(&self, peer: &PeerId, known: ReplicatedHealth, now_ms: u64) -> bool {
         self.0.lock().lease_expired(peer, known, now_ms)
+    }
+
+    fn are_leases_paused(&self) -> bool {
+        self.0.lock().is_paused()
     }
 
     fn heard(&self, peers: &[PeerId]) -> Vec<Option<HeartbeatState>> {
@@ -362,7 +367,7 @@ impl World {
             presence: Arc::clone(&presence) as _,
             rebalancer: Arc::new(Planner {
                 handle: handle.clone(),
-                presence,
+                presence: Arc::clone(&presence),
             }),
             registry: Default::default(),
             threads: Threads::Dedicated,
@@ -378,6 +383,7 @@ impl World {
             handle,
             refusals,
             facts,
+            presence,
             replicator,
             stop,
             serving: Some(serving),

@@ -5,8 +5,8 @@
 
 use proto::v1;
 use statemachine::{
-    Command, MergeShards, MeshState, Record, SplitShard,
-    record::{Elastic, ShardId, parse_hash},
+    Command, MergeShards, MeshState, Record, Rejection, SplitShard,
+    record::{Elastic, Ownership, ShardId, parse_hash},
     strategy::key_hash,
 };
 use tonic::Response;
@@ -24,6 +24,7 @@ impl Api {
         let given = parse_cuts(&message)?;
         let view = self.core.read_active(context.call.deadline).await?;
         let mesh = &view.state().mesh;
+        self.check_not_kept(&context, mesh, &id)?;
         let cuts = match given.is_empty().then(|| choose_cuts(mesh, &id, &message.key)) {
             None => given,
             // The number may belong to another shard by now. Apply replays the first attempt, or rejects the cut at 0.
@@ -43,8 +44,26 @@ impl Api {
         let right = shard_id(&message.namespace, message.other)?;
         let view = self.core.read_active(context.call.deadline).await?;
         let mesh = &view.state().mesh;
+        self.check_not_kept(&context, mesh, &left)?;
         let epochs = (epoch_of(mesh, &left), epoch_of(mesh, &right));
         self.resize(&context, MergeShards { left, right, epochs }.into()).await
+    }
+
+    /// Refuses a shard whose owner may be serving through the pause of leases. It could not start the new shards.
+    fn check_not_kept(&self, context: &MutationContext, mesh: &MeshState, id: &ShardId) -> Result<(), Error> {
+        let presence = &self.core.presence;
+        let owner = mesh.shard(id).and_then(|shard| shard.range.and(shard.owner.clone()));
+        let Some(peer) = owner.filter(|_| presence.are_leases_paused() && !context.is_retry(mesh)) else {
+            return Ok(());
+        };
+        let heard = presence.heard(std::slice::from_ref(&peer)).pop().flatten();
+        let ownership = mesh.namespace(&id.namespace).map(|namespace| namespace.ownership);
+        if ownership == Some(Ownership::Exclusive) && heard.is_some_and(|state| state.report.lease_epoch == 0) {
+            return Ok(());
+        }
+        let (shard, why) = (id.clone(), "in the pause of leases".to_owned());
+        let hint = "wait until the pause has ended: the new shards could not start before then";
+        Err(Error::from(Rejection::OwnerNotReady { shard, peer, why }).hint(hint))
     }
 
     /// Executes a split or a merge, and returns the shards that it created.

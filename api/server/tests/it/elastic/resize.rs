@@ -1,9 +1,13 @@
 //! Splits and merges: their results, retries, rights and history.
 
 use serde_json::{Value, json};
-use statemachine::{record::format_hash, strategy::key_hash};
+use statemachine::{
+    presence::{OutstandingLeases, ReplicatedHealth, Report, Terms},
+    record::format_hash,
+    strategy::key_hash,
+};
 
-use super::{KEY, create, orders, post, ranges};
+use super::{KEY, create, orders, place, post, ranges};
 use crate::{
     shards::get,
     world::{ADMIN, OBSERVE, READ, World},
@@ -149,4 +153,53 @@ async fn split_waits_for_the_approval_of_its_namespace_which_stays_readable() {
     assert_eq!(get(&world, "/meshkit/shards/orders/17").await["owner"], "a");
     let decided = world.call(OWN_SERVICE, "GET", &path, None).await.expect(200);
     assert_eq!(decided["status"], "APPROVED");
+}
+
+fn pause_leases(world: &World, has_lost: bool) {
+    let outstanding = OutstandingLeases {
+        longest_ms: 0,
+        has_lost,
+    };
+    world.nodes[0]
+        .presence
+        .0
+        .lock()
+        .set_terms(Terms::default(), outstanding);
+}
+
+/// Records a heartbeat of peer `a`.
+fn report_lease(world: &World, lease_epoch: u64) {
+    let (node, peer) = (&world.nodes[0], "a".parse().unwrap());
+    let known = ReplicatedHealth::of(node.handle.view().state().mesh.peer(&peer).unwrap());
+    let report = Report {
+        lease_epoch,
+        ..Report::default()
+    };
+    node.presence.0.lock().record_heartbeat(&peer, known, 0, report);
+}
+
+#[tokio::test]
+async fn shards_that_may_be_served_are_not_resized_in_the_pause_of_leases() {
+    let world = orders().await;
+    let body = json!({ "id": "carts", "service": "shop", "ownership": "OWNERSHIP_AFFINITY" });
+    place(&world, &create(&world, body).await.expect(200), ["a"; 16].into_iter()).await;
+    let keyed = json!({ "idempotencyKey": "halve" });
+    let halves = resize(&world, "5:split", keyed.clone()).await;
+    assert_eq!(resize(&world, "6:split", json!({})).await[0]["shard"], 5);
+    pause_leases(&world, true);
+    assert_eq!(resize(&world, "5:split", keyed).await, halves);
+
+    let unheard = post(&world, "1:split", json!({})).await.refused(409, "owner_not_ready");
+    assert_eq!(unheard["measured"], "in the pause of leases");
+    report_lease(&world, 1);
+    let merged = post(&world, "1:merge", json!({ "other": 2 })).await;
+    merged.refused(409, "owner_not_ready");
+
+    // Without a lease, it serves only its affinity shards.
+    report_lease(&world, 0);
+    resize(&world, "1:split", json!({})).await;
+    let split_carts = || world.call(ADMIN, "POST", "/meshkit/shards/carts/0:split", Some(json!({})));
+    split_carts().await.refused(409, "owner_not_ready");
+    pause_leases(&world, false);
+    split_carts().await.expect(200);
 }
