@@ -26,7 +26,6 @@ impl Nemesis<'_> {
         for node in self.testbed.mesh().ids() {
             self.testbed.start_node(node, NODE)?;
         }
-        // The pause of leases belongs to the fault.
         self.wait_progress()?;
         let restored = wait_for(DEADLINE, "the restored node's status", || self.status(1))?;
         if restored.epoch <= lost.epoch {

@@ -149,7 +149,9 @@ fn check_entries(history: &History, peer: &str, resizes: bool, record: &mut Reco
                 continue;
             }
             lost += 1;
-            if resizes && !is_excused(record, pair[0].at_us, pair[1].at_us) {
+            // A peer keeps a shard until it learns that a new epoch has cut its resize off. That may be after the fault.
+            let is_same_epoch = pair[0].token.0 == pair[1].token.0;
+            if resizes && is_same_epoch && !is_excused(record, pair[0].at_us, pair[1].at_us) {
                 let problem = format!("{peer} has `resize`, but a resize dropped its entry of {key}");
                 record.violations.push(Violation {
                     history: pair.iter().map(step).collect(),

@@ -5,6 +5,16 @@ use super::{
 
 /// Checks one peer that increments a key at 0, 10, 20 … µs, each time under a new token and from the next source.
 fn checked(resizes: bool, sources: &[Source], error: Option<&str>, fault: Fault) -> Record {
+    checked_with_tokens(resizes, sources, error, fault, |index| (1, index))
+}
+
+fn checked_with_tokens(
+    resizes: bool,
+    sources: &[Source],
+    error: Option<&str>,
+    fault: Fault,
+    token: fn(u64) -> (u64, u64),
+) -> Record {
     let (mut history, key) = (History::default(), format!("{ELASTIC}/0/0"));
     for (index, &source) in (0..).zip(sources) {
         let change = Change {
@@ -16,7 +26,7 @@ fn checked(resizes: bool, sources: &[Source], error: Option<&str>, fault: Fault)
         };
         let call = Call {
             key: key.clone(),
-            token: (1, index),
+            token: token(index),
             change: Some(change),
         };
         history.apply(call, index * 10);
@@ -59,6 +69,7 @@ fn entry_that_a_resize_drops_is_a_violation_only_with_resize() {
     assert_eq!(guarantees(&found), ["no entry lost to a resize"]);
     assert!(checked(true, &dropped, None, Fault::RegionLoss).passed());
     assert!(checked(false, &dropped, None, Fault::KillLeader).passed());
+    assert!(checked_with_tokens(true, &dropped, None, Fault::KillLeader, |index| (index, 1)).passed());
 }
 
 #[test]
