@@ -59,7 +59,9 @@ pub(super) fn check_state(state: &State) -> Result<(), &'static str> {
         _ if wait_of(state).is_zero() => "it is off",
         Role::Fenced | Role::Empty => "this cluster was restored, recovered or superseded",
         _ if voters.next.is_some() => "the voters are changing",
-        _ if voters.current.len() < 3 => "it needs lease fencing and three voters, such as two clusters and a witness",
+        _ if voters.current.len() < 3 => {
+            "it needs lease fencing and three voters, such as two seeded clusters and a witness"
+        }
         _ if state.mesh.failover().is_some() => "a planned failover is running",
         Role::Active | Role::Passive => return Ok(()),
     })

@@ -11,6 +11,9 @@ use super::{CRITICAL, NOTICE, WARNING, finding};
 /// A shorter silence may be an election or a restart.
 const SILENCE_MAX: Duration = Duration::from_secs(5);
 const HINT: &str = "run `mesh replication status` for the next step";
+/// The effect of an active cluster's silence on the services.
+const UNWATCHED: &str =
+    "this cluster cannot see the services, whose exclusive owners stop if their leases end without an active cluster";
 
 /// Returns the findings of a leader that has led for `watched`.
 pub(super) fn of_regions(
@@ -35,12 +38,12 @@ pub(super) fn of_regions(
     let linked = status.clusters.iter();
     let linked = linked.filter(|row| (!row.link.is_empty() || row.id == status.active) && !is_retired(&row.id));
     let mut found: Vec<Finding> = linked
-        .filter_map(|row| of_cluster(row, silence(row.last_contact), lag_max))
+        .filter_map(|row| of_cluster(row, row.id == status.active, silence(row.last_contact), lag_max))
         .collect();
-    // The settings name the witness, and a new one has not been called yet.
-    let changed_ms = mesh.config().map_or(0, |config| config.meta.changed_wall_ms);
-    let configured = Duration::from_millis(wall_ms.saturating_sub(changed_ms));
     if let Some(witness) = status.witness.as_ref().filter(|witness| !witness.why.is_empty()) {
+        // The settings name the witness, and a new one has not been called yet.
+        let changed_ms = mesh.config().map_or(0, |config| config.meta.changed_wall_ms);
+        let configured = Duration::from_millis(wall_ms.saturating_sub(changed_ms));
         let (address, why, known) = (&witness.address, &witness.why, watched.min(configured));
         let silent = witness.last_contact.map_or(known, |at| silence(Some(at)));
         if silent > SILENCE_MAX {
@@ -64,9 +67,7 @@ pub(super) fn of_regions(
     found.extend(status.auto_failover.as_ref().and_then(|auto| {
         let (name, summary) = match auto.state.as_str() {
             "used" => ("AUTO_FAILOVER_USED", "an automatic failover may have cut off writes"),
-            "blocked" if is_settled && configured > SILENCE_MAX => {
-                ("AUTO_FAILOVER_BLOCKED", "no cluster would take over by itself")
-            }
+            "blocked" if is_settled => ("AUTO_FAILOVER_BLOCKED", "no cluster would take over by itself"),
             _ => return None,
         };
         Some(finding(name, WARNING, summary.to_owned(), &auto.detail, HINT))
@@ -78,7 +79,7 @@ pub(super) fn of_regions(
     found
 }
 
-fn of_cluster(row: &Cluster, silence: Duration, lag_max: Option<Duration>) -> Option<Finding> {
+fn of_cluster(row: &Cluster, is_active: bool, silence: Duration, lag_max: Option<Duration>) -> Option<Finding> {
     let (name, severity, state) = match row.link.as_str() {
         "refused" => ("REGION_REFUSED", CRITICAL, "cannot replicate".to_owned()),
         _ if silence > SILENCE_MAX => ("REGION_UNREACHABLE", CRITICAL, "does not respond".to_owned()),
@@ -89,19 +90,25 @@ fn of_cluster(row: &Cluster, silence: Duration, lag_max: Option<Duration>) -> Op
         _ => return None,
     };
     // The reason of a cluster that can take over only says how.
-    let detail = if row.can_take_over { "" } else { &row.why };
+    let why = if row.can_take_over { "" } else { &row.why };
+    let effect = if is_active && silence > SILENCE_MAX {
+        UNWATCHED
+    } else {
+        ""
+    };
+    let detail = Vec::from_iter([why, effect].into_iter().filter(|part| !part.is_empty())).join("; ");
     Some(finding(
         name,
         severity,
         format!("cluster {} {state}", row.id),
-        detail,
+        &detail,
         HINT,
     ))
 }
 
 #[cfg(test)]
 mod tests {
-    use proto::v1::replication_status::Witness;
+    use proto::v1::replication_status::{AutoFailover, Witness};
 
     use super::*;
     use crate::wire::convert::time;
@@ -137,6 +144,35 @@ mod tests {
         assert_eq!(names("down", 0.0, None, 6), gone);
         assert!(names("down", 4.0, Some(4_000), 600).is_empty());
         assert!(names("down", 900.0, None, 4).is_empty());
+    }
+
+    #[test]
+    fn only_the_silence_of_the_active_cluster_hides_the_services() {
+        let row = Cluster {
+            why: "silent for 6 s".to_owned(),
+            ..Cluster::default()
+        };
+        let detail = |is_active| {
+            of_cluster(&row, is_active, Duration::from_secs(6), None)
+                .unwrap()
+                .detail
+        };
+        assert_eq!(detail(false), "silent for 6 s");
+        assert_eq!(detail(true), format!("silent for 6 s; {UNWATCHED}"));
+    }
+
+    #[test]
+    fn blocked_failover_is_reported_right_after_a_change_of_settings() {
+        let status = ReplicationStatus {
+            auto_failover: Some(AutoFailover {
+                state: "blocked".to_owned(),
+                ..AutoFailover::default()
+            }),
+            ..ReplicationStatus::default()
+        };
+        // The settings of an empty mesh date from time 0.
+        let found = of_regions(&status, &MeshState::default(), 0, Duration::from_secs(600));
+        assert_eq!(found[0].name, "AUTO_FAILOVER_BLOCKED");
     }
 
     #[test]
