@@ -170,7 +170,8 @@ impl Observer {
                 Health::Unknown | Health::Alive => None,
             });
             let is_long = input.expired_ms() > 0 || input.was_absent || input.leaderless_ms > ELECTION_MS;
-            let unwatched = self.unwatched.insert(Unwatched::new(input, is_long));
+            let watched = self.revisions.back().map(|(_, revision)| *revision);
+            let unwatched = self.unwatched.insert(Unwatched::new(input, is_long, watched));
             self.resumption = Resumption {
                 at_ms: now.mesh_time_ms.saturating_sub(input.leaderless_ms.min(TOLERANCE_MS)),
                 unheard: is_long.then(|| expiry(input)).or(self.resumption.unheard.take()),

@@ -45,6 +45,8 @@ pub(super) struct Unwatched {
     owners: BTreeMap<NamespaceId, BTreeSet<PeerId>>,
     /// The namespaces of each of those.
     pub namespaces: BTreeMap<PeerId, Vec<NamespaceId>>,
+    /// The revision of this leader's last pass before. A later change is from this time, however long ago it was proposed.
+    watched: Option<Revision>,
     /// The revision up to which changes have been read, while a later one may still be from this time.
     read_until: Option<Revision>,
     /// The changes that may not have reached their owners. The records soon forget them, if the shards change again.
@@ -55,7 +57,7 @@ pub(super) struct Unwatched {
 
 impl Unwatched {
     /// Describes the time that ends now.
-    pub fn new(input: &Input<'_>, is_long: bool) -> Self {
+    pub fn new(input: &Input<'_>, is_long: bool, watched: Option<Revision>) -> Self {
         let Input {
             mesh,
             now,
@@ -116,6 +118,7 @@ impl Unwatched {
             unconfirmed: unconfirmed.map(|id| (id.clone(), lost_ms.min(unsettled_ms))).collect(),
             owners,
             namespaces,
+            watched,
             read_until: Some(Revision(0)),
             changes: BTreeMap::new(),
             survivors: BTreeMap::new(),
@@ -124,21 +127,23 @@ impl Unwatched {
 
     /// Reads the changes of this time. A leader that has stalled may commit some after its first pass.
     fn read_changes(&mut self, mesh: &MeshState) {
-        let (head, times) = (mesh.position().revision, self.since_ms..=self.until_ms);
+        let head = mesh.position().revision;
         let Some(read) = self.read_until.filter(|read| *read < head) else {
             return;
         };
         self.read_until = (mesh.stamp().wall_ms < self.until_ms).then_some(head);
         for shard in mesh.namespaces_after(None).flat_map(|one| mesh.shards_of(&one.id)) {
-            if shard.meta.changed.revision > read
-                && times.contains(&shard.meta.changed_wall_ms)
+            let (revision, at_ms) = (shard.meta.changed.revision, shard.meta.changed_wall_ms);
+            if revision > read
+                && (at_ms >= self.since_ms || self.watched.is_some_and(|watched| revision > watched))
+                && at_ms <= self.until_ms
                 && shard.moving.is_none()
                 && let Some((owner, range)) = shard.owner.clone().zip(mesh.range_of(shard))
             {
                 let changes = self.changes.entry((owner, shard.id.namespace.clone())).or_default();
                 changes.push(Change {
-                    revision: shard.meta.changed.revision,
-                    at_ms: shard.meta.changed_wall_ms,
+                    revision,
+                    at_ms,
                     keys: (range.first, range.last),
                 });
             }

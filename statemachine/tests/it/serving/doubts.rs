@@ -185,6 +185,27 @@ fn write_that_could_not_be_committed_does_not_wait_for_its_next_turn() {
 }
 
 #[test]
+fn change_that_waited_for_its_commit_through_several_stalls_is_doubted_from_its_proposal() {
+    let mut leader = Leader::new(1, Ownership::Exclusive);
+    let proposed_ms = leader.wall_ms();
+    leader.report(0).seen_revision = leader.world.state.mesh.position().revision;
+    let (stalled, report) = (leader.world.reload(), leader.report(0).clone());
+    leader.crash(0);
+    leader.restart(0);
+    *leader.report(0) = report;
+    let committed = std::mem::replace(&mut leader.world.state, stalled);
+    leader.cannot_commit = true;
+    for _ in 0..3 {
+        leader.world.now_ms += 5_000;
+        leader.leaderless_ms = 5_000;
+        leader.wait(PASS_MS);
+    }
+    (leader.world.state, leader.cannot_commit) = (committed, false);
+    leader.wait(3_000);
+    assert_eq!(leader.replay(0, proposed_ms + 3_000), Some(Cause::Undelivered));
+}
+
+#[test]
 fn change_that_a_lost_leader_never_delivered_is_an_outage_of_the_control_plane() {
     let mut leader = Leader::new(1, Ownership::Exclusive);
     leader.crash(0);

@@ -32,6 +32,7 @@ struct Leader {
     /// True if each heartbeat is the first of its peer after a silence.
     hears_retries: bool,
     is_paused: bool,
+    cannot_commit: bool,
     cut_ms: Option<u64>,
     /// The setting `presence.lease` before it was lowered.
     former_lease_ms: Option<u64>,
@@ -120,6 +121,9 @@ impl Leader {
                 unrecorded_ms: self.unrecorded_ms.unwrap_or(now.wall_ms),
                 now,
             });
+            if self.cannot_commit {
+                continue;
+            }
             for write in self.observer.writes(&self.world.state.mesh, now) {
                 run(&mut self.world, write);
                 self.versions.push(Observations::clone(
