@@ -18,6 +18,8 @@ class Write:
 @dataclass
 class Crash:
     start: float
+    # The time from which the victim could acknowledge no new write.
+    killed: float
     # The time at which the load balancer had noticed it.
     end: float
     keys: set[str]
@@ -33,7 +35,8 @@ def violations(writes: list[Write], store: dict[str, list[str]], crashes: list[C
     for write in writes:
         may_fail = any(write.start <= crash.end and crash.start <= write.end for crash in crashes)
         may_be_lost = unsaved > 0 and any(
-            write.key in crash.keys and crash.start - unsaved <= write.end <= crash.end for crash in crashes
+            write.key in crash.keys and crash.start - unsaved <= write.end and write.start <= crash.killed
+            for crash in crashes
         )
         if write.error and not may_fail:
             lines.append(f"failed: {write}")

@@ -118,11 +118,12 @@ class Trial:
         self.wait_for_writes()
         keys, start = self.fleet.keys_of(agent, self._keys), time.time()
         kill(agent)
+        killed = time.time()
         # With a process for each shard, the agent outlives its servers.
         if kill is kill_agent or not self.fleet.is_per_shard:
             self.fleet.agents.remove(agent)
         wait_for(self.fleet.is_balanced)
-        self._crashes.append(Crash(start, time.time(), keys))
+        self._crashes.append(Crash(start, killed, time.time(), keys))
 
     def finish(self) -> list[str]:
         """Stops the clients and all instances, and returns the violations."""

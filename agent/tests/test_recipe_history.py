@@ -16,11 +16,13 @@ from recipe_history import Crash, Write, violations
         (Write("other", "v", 8, 9, None), 0, 5, ["lost"]),
         (Write("hit", "v", 3, 4, None), 0, 5, ["lost"]),
         (Write("hit", "v", 13, 14, None), 0, 5, ["lost"]),
+        (Write("hit", "v", 9, 13, None), 0, 5, []),
+        (Write("hit", "v", 11.5, 12, None), 0, 5, ["lost"]),
         (Write("hit", "v", 9, 11, None), 0, 0, ["lost"]),
     ],
 )
 def test_crash_excuses_only_running_and_unsaved_writes(
     write: Write, copies: int, unsaved: float, expected: list[str]
 ) -> None:
-    lines = violations([write], {write.key: ["v"] * copies}, [Crash(10, 12, {"hit"})], unsaved)
+    lines = violations([write], {write.key: ["v"] * copies}, [Crash(10, 11, 12, {"hit"})], unsaved)
     assert [line.partition(":")[0] for line in lines] == expected
