@@ -29,6 +29,8 @@ const CONVERGED_AFTER_MS: u64 = 4 * TIME_CONSTANT_MS;
 
 /// The longest period over which the SDK averages load.
 const MEASURED_OVER_MS: u64 = 6_000;
+/// The estimates of an owner's shards stand in for its missing figure for this long.
+const STAND_IN_MS: u64 = 30_000;
 
 /// The sum over those shards of a peer that have an estimate.
 #[derive(Debug, Default, Clone, Copy)]
@@ -72,16 +74,21 @@ struct History {
     constant_since_ms: u64,
     /// True if the smoothed estimates equal `sample`, so that the same sample again changes nothing.
     converged: bool,
+    /// Mesh time since which the peer has owned shards without reporting the figure.
+    missing_since_ms: Option<u64>,
 }
 
 impl Series {
     /// Samples the new reports. Returns true if an estimate or an owner may have changed.
-    pub fn observe(&mut self, scorer: &dyn Scorer, figures: Vec<Figure>, observation: &Observation<'_>) -> bool {
+    pub fn observe(&mut self, scorer: &dyn Scorer, mut figures: Vec<Figure>, observation: &Observation<'_>) -> bool {
         let Observation { ownership, changes, .. } = *observation;
         let moved = changes.records || changes.owners || self.sums.is_empty();
         if moved {
             self.resize(observation);
             self.update_sums(ownership);
+        }
+        for (input, figure) in observation.peers.iter().zip(&mut figures) {
+            *figure = self.histories[input.index].bridge_gap(*figure, input, self.sums[input.index]);
         }
         let inputs = observation.peers.iter().zip(&figures);
         let splits = inputs.map(|(input, figure)| self.sample(scorer, input, *figure, observation));
@@ -106,9 +113,6 @@ impl Series {
         let Observation { ownership, terms, .. } = *observation;
         let index = input.index;
         let (history, sum) = (&mut self.histories[index], self.sums[index]);
-        if figure == Figure::Missing {
-            *history = History::default();
-        }
         if self.swings.is_erratic(index) {
             history.reader_load = Gauge::default();
             return (sum.shards > 0).then_some(Split::FORGET);
@@ -237,6 +241,26 @@ fn is_report_current(heartbeat: &HeartbeatState, last_move: LastMove, terms: Ter
 }
 
 impl History {
+    /// Returns the figure that counts. A missing one ends the history, and is no report while estimates stand in for it.
+    ///
+    /// A new process reports load only after its first request. Its pool would otherwise count shards during each deploy.
+    fn bridge_gap(&mut self, figure: Figure, input: &PeerInput<'_>, sum: PeerSum) -> Figure {
+        let since_ms = self.missing_since_ms.take().filter(|_| input.shards > 0);
+        let Some(heartbeat) = input.heartbeat.filter(|_| figure == Figure::Missing) else {
+            return figure;
+        };
+        let since_ms = since_ms.unwrap_or(heartbeat.last_ms);
+        *self = Self {
+            missing_since_ms: Some(since_ms),
+            ..Self::default()
+        };
+        if sum.shards < input.shards || heartbeat.last_ms.saturating_sub(since_ms) >= STAND_IN_MS {
+            return figure;
+        }
+        self.smoother = Smoother::inheriting(heartbeat.last_ms);
+        Figure::NoReport
+    }
+
     /// Records a sample, and returns its gain; `None` if it changes no estimate.
     /// `smoothed` is the sum of the peer's estimates, if all its shards have one.
     fn record(&mut self, sample: Sample, smoothed: Option<u64>, now_ms: u64, terms: Terms) -> Option<u64> {

@@ -106,11 +106,13 @@ fn hold_is_not_listed_in_mode_off() {
 }
 
 #[test]
-fn owner_without_capacity_is_named_if_others_report_load() {
+fn owner_without_capacity_is_named_after_30_s_if_others_report_load() {
     let mut sim = Simulation::new(5, 100, &[]);
     sim.heat(0, usize::MAX, 400);
     sim.peer(1).capacity = 0;
     sim.tick();
+    assert_eq!(sim.explain(Some(0)).guardrails[0].rule, GuardrailRule::Hold);
+    sim.run(30 * SECOND);
     let expected = Guardrail::new(GuardrailRule::LoadNotReported, 1, 0).for_peer(&peer_id(1));
     assert_eq!(sim.explain(Some(0)).guardrails, [expected]);
     (0..5).for_each(|peer| sim.peer(peer).capacity = 0);

@@ -47,6 +47,30 @@ fn pool_counts_shards_by_weight_if_it_is_idle_or_an_owner_reports_no_capacity() 
 }
 
 #[test]
+fn estimates_stand_in_for_30_s_while_a_new_owner_reports_no_load() {
+    let mut leader = Leader::owning(&[2, 2, 0]);
+    leader.report(&[600, 200]);
+    leader.move_shard(2, 2);
+    for _ in 1..12 {
+        let loads = leader.report(&[600, 100]).smoothed;
+        assert_eq!(loads.pools()[0].unit, LoadUnit::Load);
+        assert_eq!(peer_loads(&loads), [600, 100, 100]);
+    }
+    assert_eq!(leader.beat().smoothed.pools()[0].unit, LoadUnit::Shards);
+}
+
+#[test]
+fn first_report_of_a_new_owner_does_not_replace_its_smoothed_estimates() {
+    let mut leader = Leader::owning(&[2, 2, 0]);
+    leader.report(&[600, 200]);
+    leader.move_shard(2, 2);
+    leader.report(&[600, 100]);
+    let loads = leader.report(&[600, 100, 20]);
+    assert_eq!(peer_loads(&loads.recent), [600, 100, 20]);
+    assert_eq!(peer_loads(&loads.smoothed), [600, 100, 100]);
+}
+
+#[test]
 fn weights_stand_for_capacity_if_peers_report_the_default_one() {
     let mut leader = Leader::of(World::new(), 2, |peer, spec| {
         spec.weight = [400, 100][usize::from(peer)]
