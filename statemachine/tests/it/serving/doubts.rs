@@ -193,7 +193,7 @@ fn change_that_waited_for_its_commit_through_several_stalls_is_doubted_from_its_
     leader.crash(0);
     leader.restart(0);
     *leader.report(0) = report;
-    let committed = std::mem::replace(&mut leader.world.state, stalled);
+    let committed = mem::replace(&mut leader.world.state, stalled);
     leader.cannot_commit = true;
     for _ in 0..3 {
         leader.world.now_ms += 5_000;
