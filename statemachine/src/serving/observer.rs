@@ -259,9 +259,11 @@ impl Observer {
                 .owner
                 .as_ref()
                 .map(|owner| input.reports.get(owner).map(Arc::as_ref));
-            // It has ended at an unknown time while no leader watched. A silence has not.
+            // No later report dates the end of a silence, or of a doubt about shards that the owner had not seen.
+            let outlasts = entry.cause == Cause::OwnerSilent || (entry.cause == Cause::Starting && !entry.is_certain);
+            // Any other has ended at an unknown time while no leader watched.
             let is_outdated = heartbeat.map_or(has_resumed && entry.cause == Cause::LeasesPaused, |one| {
-                resumption.is_outdated(one) && entry.since_ms < lost_ms && entry.cause != Cause::OwnerSilent
+                resumption.is_outdated(one) && entry.since_ms < lost_ms && !outlasts
             });
             if is_outdated {
                 // A short-lived leader may have seen it begin.

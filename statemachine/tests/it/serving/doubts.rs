@@ -130,6 +130,25 @@ fn new_leader_doubts_the_shards_that_a_live_owner_has_not_seen() {
 }
 
 #[test]
+fn doubt_about_unseen_shards_lasts_through_a_time_without_a_leader() {
+    let mut leader = Leader::new(1, Ownership::Exclusive);
+    leader.report(0).seen_revision = statemachine::Revision(1);
+    leader.wait(20_000);
+    let lost_ms = leader.wall_ms();
+    leader.world.now_ms += 30_000;
+    leader.elect();
+    leader.restarted_after_ms = Some(lost_ms);
+    leader.peers.clear();
+    leader.wait(1_000);
+    *leader.report(0) = Report::default();
+    leader.wait(5_000);
+    assert_eq!(
+        (leader.replay(0, lost_ms + 3_000), leader.sees(0)),
+        (Some(Cause::Starting), None)
+    );
+}
+
+#[test]
 fn silence_is_doubted_without_a_suspicion_if_other_peers_are_heard() {
     let mut leader = Leader::new(2, Ownership::Affinity);
     let index = leader.shard_of(1);
