@@ -137,13 +137,14 @@ impl Unwatched {
             if revision > read
                 && (at_ms >= self.since_ms || self.watched.is_some_and(|watched| revision > watched))
                 && at_ms <= self.until_ms
-                && shard.moving.is_none()
+                && (shard.moving.is_none() || self.is_long)
                 && let Some((owner, range)) = shard.owner.clone().zip(mesh.range_of(shard))
             {
                 let changes = self.changes.entry((owner, shard.id.namespace.clone())).or_default();
                 changes.push(Change {
                     revision,
-                    at_ms,
+                    // A move has overwritten the time at which its source got the shard.
+                    at_ms: shard.moving.as_ref().map_or(at_ms, |_| at_ms.min(self.since_ms)),
                     keys: (range.first, range.last),
                 });
             }
@@ -151,6 +152,8 @@ impl Unwatched {
     }
 
     /// Returns a doubt for the shards that a peer got during this time, and had not seen when it was heard again.
+    ///
+    /// After a long time, having seen them proves nothing: a watch can deliver them late, without a leader.
     fn undelivered(&self, reports: &Reports) -> Vec<(NamespaceId, Observation)> {
         let doubt_since = |since_ms| Observation {
             until_ms: Some(self.until_ms),
@@ -158,8 +161,9 @@ impl Unwatched {
             ..Observation::new(Cause::Undelivered, since_ms)
         };
         let doubts = self.changes.iter().filter_map(|((owner, namespace), changes)| {
-            let seen = reports.get(owner)?.first_seen;
-            let unseen = changes.iter().filter(|change| (1..change.revision.0).contains(&seen.0));
+            // A peer that reports no view sends 0.
+            let seen = Some(reports.get(owner)?.first_seen).filter(|seen| seen.0 > 0)?;
+            let unseen = changes.iter().filter(|change| self.is_long || seen < change.revision);
             let mut doubt = Observation {
                 owner: Some(owner.clone()),
                 keys: unseen.clone().map(|change| change.keys).collect(),

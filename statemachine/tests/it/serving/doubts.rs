@@ -1,6 +1,7 @@
 //! Outages about which a leader has only part of the evidence, as after an election.
 
 use super::*;
+use crate::shards::move_to;
 
 #[test]
 fn time_without_nodes_stays_in_doubt_only_for_an_owner_that_is_not_heard_again() {
@@ -241,6 +242,28 @@ fn change_that_a_lost_leader_never_delivered_is_an_outage_of_the_control_plane()
         (leader.replay(0, lost_ms + 15_000), leader.sees(0)),
         (Some(Cause::Undelivered), None)
     );
+}
+
+#[test]
+fn change_before_a_long_outage_stays_in_doubt_if_its_owner_catches_up_or_a_move_hides_it() {
+    for has_moved in [false, true] {
+        let mut leader = Leader::new(2, Ownership::Exclusive);
+        leader.crash(0);
+        leader.restart(0);
+        let (lost_ms, index) = (leader.wall_ms(), leader.shard_of(0));
+        leader.world.now_ms += 30_000;
+        if has_moved {
+            run(&mut leader.world, move_to(index, &peer_id(1)));
+        }
+        leader.elect();
+        leader.restarted_after_ms = Some(lost_ms);
+        for peer in [0, 1] {
+            leader.report(peer).seen_revision = leader.world.state.mesh.position().revision;
+        }
+        leader.wait(5_000);
+        let replayed = [index, leader.shard_of(1)].map(|index| leader.replay(index, lost_ms + 15_000));
+        assert_eq!(replayed, [Some(Cause::Undelivered), None], "{has_moved}");
+    }
 }
 
 #[test]
