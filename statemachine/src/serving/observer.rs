@@ -116,7 +116,7 @@ impl Observer {
         self.resumption = resumption;
         self.resumption.unheard.take_if(|_| !has_unheard);
         self.update_tracks(input, sightings);
-        self.update_recovering(now);
+        self.update_recovering(mesh, now);
         self.live.clone()
     }
 
@@ -360,13 +360,17 @@ impl Observer {
     }
 
     /// Keeps a warning until any outage that has followed is old enough for its own.
-    fn update_recovering(&mut self, now: Stamp) {
+    fn update_recovering(&mut self, mesh: &MeshState, now: Stamp) {
         self.live.recovering.clear();
+        let mut judge = Judge::new(mesh, None, now.wall_ms);
         for (id, memory) in &mut self.namespaces {
             let starts = self.live.observed.get(id).into_iter().flat_map(|one| &one.starts);
             let since_ms = starts.map(|start| start.since_ms).min();
             let may_be_older = |at_ms| self.unwatched.as_ref().is_some_and(|one| one.may_hide_start(id, at_ms));
+            // The wait for a first owner has no track.
+            let waiting = mesh.unowned_in(id).find_map(|id| judge.outage(mesh.shard(id)?));
             if since_ms.is_some_and(|since_ms| now.wall_ms >= since_ms + NOTABLE_MS)
+                || waiting.is_some_and(|one| mesh.uses_heartbeats() && one.is_notable(mesh.settings(), now.wall_ms))
                 || memory.tracks.unserved_since_ms().is_some_and(may_be_older)
             {
                 memory.recovered_ms = now.mesh_time_ms + RECOVERY_MS;

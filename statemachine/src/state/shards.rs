@@ -266,6 +266,16 @@ impl MeshState {
         self.shards.unowned.iter()
     }
 
+    /// Returns the shards of one namespace that have no owner, in order.
+    pub(crate) fn unowned_in<'a>(&'a self, namespace: &'a NamespaceId) -> impl Iterator<Item = &'a ShardId> {
+        let first = ShardId {
+            namespace: namespace.clone(),
+            index: 0,
+        };
+        let later = self.shards.unowned.range(first..);
+        later.take_while(move |id| id.namespace == *namespace)
+    }
+
     /// Returns the disabled shards, in order.
     pub(crate) fn disabled_shards(&self) -> impl Iterator<Item = &Shard> {
         self.shards.disabled.iter().filter_map(|id| self.shard(id))

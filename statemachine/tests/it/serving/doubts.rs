@@ -495,6 +495,26 @@ fn only_a_long_outage_leaves_its_namespace_recovering() {
 }
 
 #[test]
+fn long_wait_for_a_first_owner_leaves_its_namespace_recovering() {
+    for (length_ms, expected) in [(3_000, [false, false]), (6_000, [true, false])] {
+        let mut leader = Leader {
+            world: World::new(),
+            ..Leader::default()
+        };
+        run(&mut leader.world, create(2, 0));
+        finish(&mut leader.world, 500);
+        leader.restart(0);
+        leader.wait(length_ms);
+        repair(&mut leader.world);
+        let is_recovering = [5_000, 1_000].map(|time_ms| {
+            leader.wait(time_ms);
+            leader.live.recovering.contains(&orders())
+        });
+        assert_eq!((is_recovering, leader.sees(0)), (expected, None));
+    }
+}
+
+#[test]
 fn outage_that_may_have_begun_without_a_leader_counts_at_once() {
     for (leaderless_ms, is_recovering) in [(1_000, false), (6_000, true)] {
         let mut leader = Leader::new(1, Ownership::Exclusive);
