@@ -25,6 +25,8 @@ pub struct Facts<'a> {
     pub(super) running_since_ms: Option<u64>,
     /// The owner may have got the shard at this time, after its own trouble began. A replay knows that better.
     pub(super) owned_ms: u64,
+    /// True if the lease was lowered after the observations, which then name no longer one yet.
+    pub(super) is_lease_lowered: bool,
 }
 
 impl<'a> Facts<'a> {
@@ -46,6 +48,7 @@ impl<'a> Facts<'a> {
             uses_heartbeats: false,
             running_since_ms: Some(0),
             owned_ms: 0,
+            is_lease_lowered: false,
         }
     }
 
@@ -169,7 +172,8 @@ impl<'a> Facts<'a> {
                     (entry.cause == Cause::Undelivered && entry.owner.is_none())
                         || matches!(entry.cause, Cause::OwnerSilent | Cause::LeasesPaused | Cause::Unwatched)
                 });
-                let has_expired = owner.health == Health::Dead || (at_ms >= expiry_ms && !is_doubted);
+                let has_expired =
+                    owner.health == Health::Dead || (at_ms >= expiry_ms && !is_doubted && !self.is_lease_lowered);
                 match has_expired && self.namespace.ownership == Ownership::Exclusive {
                     true => self.found(State::Unserved, Cause::OwnerSilent, heard_ms),
                     false => self.found(State::Uncertain, Cause::OwnerSilent, heard_ms),

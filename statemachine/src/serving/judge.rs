@@ -60,6 +60,9 @@ impl<'a> Judge<'a> {
         );
         facts.uses_heartbeats = mesh.uses_heartbeats();
         facts.owned_ms = self.owned_ms(shard);
+        facts.is_lease_lowered = self
+            .live
+            .is_some_and(|live| live.lease_ms > mesh.settings().presence_lease_ms);
         Some(facts)
     }
 

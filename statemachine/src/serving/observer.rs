@@ -105,6 +105,7 @@ impl Observer {
         self.unwatched
             .take_if(|one| now.wall_ms.abs_diff(one.until_ms) >= ENDED_KEPT_MS);
         (self.live.at_ms, self.live.has_unheard) = (now.wall_ms, false);
+        self.live.lease_ms = mesh.settings().presence_lease_ms;
         if let Some(unwatched) = &mut self.unwatched {
             self.live.has_unheard = has_unheard || unwatched.misses_owner(input, resumption.at_ms);
             for (id, doubt) in unwatched.doubts(mesh, input.reports, resumption.at_ms) {

@@ -65,6 +65,8 @@ pub struct Live {
     pub has_unheard: bool,
     /// The namespaces whose warning must not end yet. An outage that looks new may continue an earlier one.
     pub recovering: BTreeSet<NamespaceId>,
+    /// The setting `presence.lease` during the pass.
+    pub(super) lease_ms: u64,
     pub(super) observed: BTreeMap<NamespaceId, Observations>,
     /// The latest heartbeats with an obstacle.
     pub(super) obstructed: Reports,

@@ -35,6 +35,20 @@ fn silent_owner_stays_uncertain_while_a_lease_of_a_former_setting_may_last() {
 }
 
 #[test]
+fn silent_owner_stays_uncertain_between_a_lowered_lease_and_the_next_pass() {
+    let mut leader = Leader::new(1, Ownership::Exclusive);
+    leader.peers.clear();
+    set_health(&mut leader.world, 0, Health::Suspect);
+    leader.wait(3_000);
+    let lower = statemachine::SetConfig {
+        set: [("presence.lease".to_owned(), 5_000)].into(),
+        reset: Vec::new(),
+    };
+    run(&mut leader.world, lower);
+    assert_eq!(leader.sees(0), Some((State::Uncertain, Cause::OwnerSilent, 8)));
+}
+
+#[test]
 fn silence_right_after_an_outage_stays_uncertain_for_the_new_lease() {
     let mut leader = Leader::new(1, Ownership::Exclusive);
     leader.report(0).obstacles = vec![obstacle(ObstacleKind::NoLease)];
