@@ -353,6 +353,10 @@ impl Observer {
             let sighting = Sighting {
                 range,
                 epoch: shard.epoch,
+                may_be_older: self
+                    .unwatched
+                    .as_ref()
+                    .is_some_and(|one| one.may_hide_start(&shard.id.namespace, outage.since_ms)),
                 outage,
             };
             sightings.entry(shard.id.namespace.clone()).or_default().push(sighting);

@@ -60,6 +60,8 @@ pub(super) struct Sighting {
     pub range: HashRange,
     pub epoch: u64,
     pub outage: Outage,
+    /// True if it may have begun earlier, while no leader watched.
+    pub may_be_older: bool,
 }
 
 /// Returns true for the observations that [`Tracks::advance`] returns.
@@ -102,7 +104,13 @@ impl Track {
                 .is_some_and(|served_ms| now_ms >= served_ms + PROBATION_MS)
     }
 
-    fn next(before: Option<&Self>, Sighting { range, epoch, outage }: Sighting, now_ms: u64) -> Self {
+    fn next(before: Option<&Self>, sighting: Sighting, now_ms: u64) -> Self {
+        let Sighting {
+            range,
+            epoch,
+            outage,
+            may_be_older,
+        } = sighting;
         let Outage { cause, since_ms, .. } = outage;
         let start = OutageStart {
             keys: (range.first, range.last),
@@ -151,7 +159,7 @@ impl Track {
         }
         match cause {
             Cause::OwnerCrashed | Cause::OwnerLeft | Cause::OwnerSilent | Cause::LeasesPaused | Cause::Moving
-                if track.start.since_ms + DOUBT_AFTER_MS <= now_ms =>
+                if may_be_older || track.start.since_ms + DOUBT_AFTER_MS <= now_ms =>
             {
                 track.relapse.get_or_insert_with(|| doubt(now_ms));
             }

@@ -412,6 +412,24 @@ fn reports_about_foreign_shards_and_peers_are_ignored() {
 }
 
 #[test]
+fn target_must_confirm_its_start_if_the_move_waited_through_a_long_time_without_a_leader() {
+    for (leaderless_ms, expected) in [(1_000, None), (10_000, Some((Uncertain, Cause::Starting)))] {
+        let mut leader = service(2);
+        let index = leader.shard_of(0);
+        run(&mut leader.world, move_to(index, &peer_id(1)));
+        acknowledge(&mut leader, index);
+        leader.world.now_ms += leaderless_ms;
+        leader.elect();
+        leader.leaderless_ms = leaderless_ms;
+        leader.wait(1_000);
+        acknowledge(&mut leader, index);
+        leader.peers.remove(&1);
+        leader.wait(4_000);
+        assert_eq!(leader.sees(index).map(|(state, cause, _)| (state, cause)), expected);
+    }
+}
+
+#[test]
 fn move_is_an_outage_only_while_requests_wait() {
     let mut leader = service(2);
     let index = leader.shard_of(0);
