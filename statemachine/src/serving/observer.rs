@@ -377,6 +377,10 @@ impl Observer {
             if since_ms.is_some_and(|since_ms| now.wall_ms >= since_ms + NOTABLE_MS)
                 || waiting.is_some_and(|one| mesh.uses_heartbeats() && one.is_notable(mesh.settings(), now.wall_ms))
                 || memory.tracks.unserved_since_ms().is_some_and(may_be_older)
+                || self
+                    .unwatched
+                    .as_ref()
+                    .is_some_and(|one| one.has_lost_owner(mesh, id, now.wall_ms))
             {
                 memory.recovered_ms = now.mesh_time_ms + RECOVERY_MS;
             }

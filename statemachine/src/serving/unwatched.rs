@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
     merge::{TOLERANCE_MS, join_ranges},
-    outage::LONG_MS,
+    outage::{GAP_MS, LONG_MS},
     pass::Input,
     tracks::is_relapse,
 };
@@ -182,6 +182,20 @@ impl Unwatched {
     /// Returns true if an outage that was first seen at a time may have begun during this one.
     pub fn may_hide_start(&self, namespace: &NamespaceId, seen_ms: u64) -> bool {
         self.is_long && seen_ms <= self.until_ms + TOLERANCE_MS && self.owners.contains_key(namespace)
+    }
+
+    /// Returns true if an owner has just been found dead, and may not have served since this time.
+    pub fn has_lost_owner(&self, mesh: &MeshState, namespace: &NamespaceId, now_ms: u64) -> bool {
+        let owners = self
+            .owners
+            .get(namespace)
+            .filter(|_| self.is_long)
+            .into_iter()
+            .flatten();
+        let mut unheard = owners.filter_map(|id| mesh.peer(id).filter(|_| !self.survivors.contains_key(id)));
+        unheard.any(|peer| {
+            peer.health == Health::Dead && !peer.is_stopped() && now_ms < peer.meta.changed_wall_ms + GAP_MS
+        })
     }
 
     /// Returns true if a live owner has missed its first heartbeat since the mesh time `resumed_ms`.

@@ -562,6 +562,22 @@ fn short_outage_has_a_recovery_if_its_start_may_be_hidden() {
 }
 
 #[test]
+fn death_of_an_unheard_owner_has_a_recovery_although_no_pass_saw_its_shards_unserved() {
+    for (leaderless_ms, is_recovering) in [(1_000, false), (9_000, true)] {
+        let mut leader = Leader::new(2, Ownership::Exclusive);
+        leader.world.now_ms += leaderless_ms;
+        leader.elect();
+        leader.leaderless_ms = leaderless_ms;
+        leader.peers.remove(&0);
+        leader.wait(3_000);
+        leader.crash(0);
+        repair(&mut leader.world);
+        leader.wait(3_000);
+        assert_eq!(leader.live.recovering.contains(&orders()), is_recovering);
+    }
+}
+
+#[test]
 fn recovery_outlasts_an_election() {
     for (after_ms, is_recovering) in [(2_000, true), (7_000, false)] {
         let mut leader = Leader::new(1, Ownership::Exclusive);
