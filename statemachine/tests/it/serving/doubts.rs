@@ -1,7 +1,7 @@
 //! Outages about which a leader has only part of the evidence, as after an election.
 
 use super::*;
-use crate::shards::move_to;
+use crate::shards::{end, move_to};
 
 #[test]
 fn time_without_nodes_stays_in_doubt_only_for_an_owner_that_is_not_heard_again() {
@@ -570,8 +570,14 @@ fn death_of_an_unheard_owner_has_a_recovery_although_no_pass_saw_its_shards_unse
         leader.leaderless_ms = leaderless_ms;
         leader.peers.remove(&0);
         leader.wait(3_000);
+        for index in [0, 1].map(|nth| leader.world.state.mesh.owned_by(&peer_id(0)).nth(nth).unwrap().index) {
+            run(&mut leader.world, move_to(index, &peer_id(1)));
+            while shard(&leader.world, index).moving.is_some() {
+                let step = end(&leader.world, index, statemachine::StepEnd::Acknowledged);
+                run(&mut leader.world, step);
+            }
+        }
         leader.crash(0);
-        repair(&mut leader.world);
         leader.wait(3_000);
         assert_eq!(leader.live.recovering.contains(&orders()), is_recovering);
     }

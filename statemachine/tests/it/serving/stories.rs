@@ -413,7 +413,7 @@ fn reports_about_foreign_shards_and_peers_are_ignored() {
 
 #[test]
 fn target_must_confirm_its_start_if_the_move_waited_through_a_long_time_without_a_leader() {
-    for (leaderless_ms, expected) in [(1_000, None), (10_000, Some((Uncertain, Cause::Starting)))] {
+    for (leaderless_ms, expected) in [(1_000, None), (5_000, Some((Uncertain, Cause::Starting)))] {
         let mut leader = service(2);
         let index = leader.shard_of(0);
         run(&mut leader.world, move_to(index, &peer_id(1)));
