@@ -1,7 +1,5 @@
 //! Replays [`statemachine::serving`] over a key's records, and joins the results into intervals.
 
-use std::iter::repeat;
-
 use proto::v1::key_timeline;
 use statemachine::{
     record::{Cause, Observations},
@@ -13,8 +11,10 @@ use crate::wire::convert;
 
 /// Maximum number of causes that are shown after an outage's first.
 const LATER_CAUSES_MAX: usize = 16;
-/// A shorter change of state is part of every round of a crash loop.
+/// A shorter change is part of every round of a crash loop.
 const CHANGE_MIN_MS: u64 = 3_000;
+/// That time doubles until few enough causes are left. After so many steps it exceeds a month.
+const DOUBLINGS_MAX: u32 = 21;
 /// A shorter doubt is part of every move.
 const DOUBT_MIN_MS: u64 = 1_000;
 /// An owner that crashes this soon after an outage has not ended it.
@@ -60,26 +60,37 @@ impl Interval {
         self.later.len() > LATER_CAUSES_MAX
     }
 
-    /// Converts the interval. If it has too many causes, it keeps the first time of each, and each long change of state.
-    pub(super) fn to_message(&self) -> key_timeline::Outage {
-        let mut shown: Vec<&Outage> = Vec::new();
-        let runs = Vec::from_iter(self.later.chunk_by(|one, next| one.state == next.state));
-        let ends = runs
-            .iter()
-            .skip(1)
-            .map(|run| Some(run[0].since_ms))
-            .chain([self.until_ms]);
-        for (next, until_ms) in runs.iter().zip(ends).flat_map(|(run, end)| run.iter().zip(repeat(end))) {
-            let is_change = shown.last().is_some_and(|last| last.state != next.state)
-                && until_ms.is_none_or(|until_ms| until_ms >= next.since_ms + CHANGE_MIN_MS);
-            let is_repeated = !is_change
-                && shown
-                    .iter()
-                    .any(|one| (one.state, one.cause) == (next.state, next.cause));
-            if shown.len() < LATER_CAUSES_MAX && !(is_repeated && self.has_too_many_causes()) {
-                shown.push(next);
+    /// Returns the first time of each later cause, and each change that lasted. A wrong state misleads more than a wrong cause.
+    fn lasting_changes(&self, cause_min_ms: u64) -> Vec<&Outage> {
+        let state_min_ms = CHANGE_MIN_MS.max(cause_min_ms / 4);
+        let (mut shown, mut rest) = (Vec::<&Outage>::new(), self.later.as_slice());
+        let end_ms = |after: Option<&Outage>| after.map(|one| one.since_ms).or(self.until_ms).unwrap_or(u64::MAX);
+        for run in self.later.chunk_by(|one, next| one.state == next.state) {
+            let run_end_ms = end_ms(rest.get(run.len()));
+            for next in run {
+                rest = &rest[1..];
+                let is_change = shown.last().is_none_or(|last| match last.state == next.state {
+                    true => last.cause != next.cause && end_ms(rest.first()) >= next.since_ms + cause_min_ms,
+                    false => run_end_ms >= next.since_ms + state_min_ms,
+                });
+                let is_like = |one: &&Outage| (one.state, one.cause) == (next.state, next.cause);
+                if shown.len() <= LATER_CAUSES_MAX && (is_change || !shown.iter().any(is_like)) {
+                    shown.push(next);
+                }
             }
         }
+        shown
+    }
+
+    /// Converts the interval. If it has too many causes, the shortest repetitions count as the cause before them.
+    pub(super) fn to_message(&self) -> key_timeline::Outage {
+        let mut shown = Vec::from_iter(&self.later);
+        for doublings in 0..DOUBLINGS_MAX {
+            if shown.len() > LATER_CAUSES_MAX {
+                shown = self.lasting_changes(CHANGE_MIN_MS << doublings);
+            }
+        }
+        shown.truncate(LATER_CAUSES_MAX);
         key_timeline::Outage {
             serving: Some(convert::serving(Some(&self.first))),
             until: self.until_ms.map(convert::time),
@@ -148,26 +159,41 @@ fn extend(intervals: &mut Vec<Interval>, at_ms: u64, outage: Option<Outage>) {
 mod tests {
     use super::*;
 
-    #[test]
-    fn long_doubt_is_not_shown_as_the_outage_before_it_when_causes_are_left_out() {
+    /// Returns the starts of the later causes that are shown, in seconds.
+    fn shown(causes: impl Iterator<Item = (u64, State, Cause)>, until: u64) -> Vec<i64> {
         let mut intervals = Vec::new();
-        for (second, state) in (0..=40).zip([State::Uncertain, State::Unserved].into_iter().cycle()) {
+        for (second, state, cause) in causes {
             let outage = Outage {
                 state,
-                cause: if second == 39 {
-                    Cause::CrashLoop
-                } else {
-                    Cause::Starting
-                },
+                cause,
                 since_ms: second * 1_000,
                 peer: None,
                 note: String::new(),
             };
             extend(&mut intervals, outage.since_ms, Some(outage));
         }
-        extend(&mut intervals, 90_000, None);
+        extend(&mut intervals, until * 1_000, None);
         let shown = intervals[0].to_message().later_causes;
-        let seconds = Vec::from_iter(shown.iter().map(|one| one.since.unwrap().seconds));
-        assert_eq!(seconds, [1, 2, 39, 40]);
+        Vec::from_iter(shown.iter().map(|one| one.since.unwrap().seconds))
+    }
+
+    #[test]
+    fn long_doubt_is_not_shown_as_the_outage_before_it_when_causes_are_left_out() {
+        let states = (0..=40).zip([State::Uncertain, State::Unserved].into_iter().cycle());
+        let causes = states.map(|(second, state)| match second {
+            39 => (second, state, Cause::CrashLoop),
+            _ => (second, state, Cause::Starting),
+        });
+        assert_eq!(shown(causes, 90), [1, 2, 39, 40]);
+    }
+
+    #[test]
+    fn cause_that_returns_for_long_is_shown_after_any_number_of_short_ones() {
+        for step in [1, 5] {
+            let starts = (0..=40).map(|index| index * step).chain([300, 400]);
+            let causes = starts.zip([Cause::LeasesPaused, Cause::ControlPlaneDown].into_iter().cycle());
+            let shown = shown(causes.map(|(second, cause)| (second, State::Unserved, cause)), 500);
+            assert_eq!(shown[2..], [300, 400]);
+        }
     }
 }
