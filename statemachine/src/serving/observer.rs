@@ -264,7 +264,8 @@ impl Observer {
             let outlasts = entry.cause == Cause::OwnerSilent || (entry.cause == Cause::Starting && !entry.is_certain);
             // Any other has ended at an unknown time while no leader watched.
             let is_outdated = heartbeat.map_or(has_resumed && entry.cause == Cause::LeasesPaused, |one| {
-                resumption.is_outdated(one) && entry.since_ms < lost_ms && !outlasts
+                // A heartbeat that has arrived before the first pass does not date it either.
+                resumption.is_outdated(one.filter(|_| !has_resumed)) && entry.since_ms < lost_ms && !outlasts
             });
             if is_outdated {
                 // A short-lived leader may have seen it begin.

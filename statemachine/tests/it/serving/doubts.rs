@@ -383,6 +383,21 @@ fn probation_that_no_leader_continues_ends_with_the_last_leader() {
 }
 
 #[test]
+fn obstacle_ends_with_the_last_leader_although_its_owner_is_heard_before_the_first_pass() {
+    let mut leader = Leader::new(1, Ownership::Affinity);
+    leader.report(0).obstacles = vec![obstacle(ObstacleKind::Starting)];
+    leader.wait(5_000);
+    let lost_ms = leader.wall_ms();
+    leader.world.now_ms += 30_000;
+    leader.elect();
+    leader.restarted_after_ms = Some(lost_ms);
+    *leader.report(0) = Report::default();
+    leader.wait(5_000);
+    let replayed = [lost_ms - 1_000, lost_ms + 15_000].map(|at_ms| leader.replay(0, at_ms));
+    assert_eq!(replayed, [Some(Cause::Starting), None]);
+}
+
+#[test]
 fn pause_that_a_short_lived_leader_saw_is_only_doubted_after_that_leader() {
     let mut leader = Leader::new(1, Ownership::Exclusive);
     let unsettled_ms = leader.wall_ms();
