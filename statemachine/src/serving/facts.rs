@@ -88,7 +88,7 @@ impl<'a> Facts<'a> {
         times
     }
 
-    /// Returns the start of an obstacle of the owner that ended at about this time.
+    /// Returns the start of an obstacle that kept the owner from serving until about this time.
     pub(super) fn start_before(&self, at_ms: u64) -> Option<u64> {
         let is_adjacent = |entry: &&Observation| {
             entry.since_ms < at_ms
@@ -96,10 +96,12 @@ impl<'a> Facts<'a> {
                     .until_ms
                     .is_some_and(|until_ms| until_ms.abs_diff(at_ms) <= GAP_MS)
         };
-        let own = self
-            .entries()
-            .filter(|entry| entry.owner.is_some() && entry.is_certain && entry.cause != Cause::Draining);
-        own.filter(is_adjacent).map(|entry| entry.since_ms).min()
+        let was_unserved = |entry: &&Observation| {
+            let outage = self.owner.and_then(|owner| self.of_entry(entry, owner, entry.since_ms));
+            outage.is_some_and(|outage| outage.state == State::Unserved)
+        };
+        let own = self.entries().filter(|entry| entry.owner.is_some()).filter(is_adjacent);
+        own.filter(was_unserved).map(|entry| entry.since_ms).min()
     }
 
     fn of_owned(&self, owner: &Peer, at_ms: u64) -> Option<Outage> {

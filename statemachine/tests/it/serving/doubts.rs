@@ -719,3 +719,21 @@ fn peer_without_a_lease_does_not_speak_for_an_unheard_one_in_the_pause() {
     leader.wait(PASS_MS);
     assert_eq!(states(&leader), [State::Uncertain, State::Unserved]);
 }
+
+#[test]
+fn pause_of_leases_ages_a_later_start_only_if_the_owner_needed_a_lease() {
+    for (ownership, overdue) in [(Ownership::Exclusive, 2), (Ownership::Affinity, 0)] {
+        let mut leader = Leader::new(2, ownership);
+        leader.report(0).lease_epoch = leader.world.state.mesh.epoch().0;
+        leader.is_paused = true;
+        leader.wait(60_000);
+        leader.is_paused = false;
+        leader.report(1).obstacles = vec![obstacle(ObstacleKind::Starting)];
+        leader.wait(2_000);
+        let (state, cause, _) = leader.sees(leader.shard_of(1)).unwrap();
+        assert_eq!(
+            (state, cause, leader.overdue()),
+            (State::Unserved, Cause::Starting, overdue)
+        );
+    }
+}
