@@ -76,6 +76,8 @@ impl Unwatched {
             let from_ms = match peer.health {
                 // No leader has seen its lease end.
                 Health::Suspect if is_long => 0,
+                // Each election has postponed its suspicion, and no pass may have followed that.
+                Health::Suspect => lost_ms.min(unsettled_ms),
                 // A short-lived leader may have found it dead, and not have recorded its doubts.
                 Health::Dead if is_long && !peer.is_stopped() => lost_ms.min(input.unrecorded_ms),
                 _ => lost_ms,

@@ -101,6 +101,24 @@ fn ordinary_election_is_recorded_only_for_an_owner_that_turns_out_to_be_gone() {
 }
 
 #[test]
+fn late_suspicion_is_dated_back_although_the_leader_stalls_right_after_it() {
+    let mut leader = Leader::new(1, Ownership::Affinity);
+    let unsettled_ms = leader.wall_ms();
+    leader.peers.clear();
+    leader.unsettled_ms = Some(unsettled_ms);
+    for _ in 0..4 {
+        leader.elect();
+        leader.wait(4_000);
+    }
+    set_health(&mut leader.world, 0, Health::Suspect);
+    leader.world.now_ms += 1_000;
+    leader.leaderless_ms = 400;
+    leader.wait(3_000);
+    set_health(&mut leader.world, 0, Health::Alive);
+    assert_eq!(leader.replay(0, unsettled_ms + 1_000), Some(Cause::OwnerSilent));
+}
+
+#[test]
 fn outage_of_the_control_plane_outlasts_a_stale_heartbeat_and_continues_in_a_slow_start() {
     let mut leader = Leader::new(1, Ownership::Exclusive);
     leader.restarted_after_ms = Some(leader.wall_ms());
