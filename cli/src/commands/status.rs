@@ -80,8 +80,11 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         Freshness::Linearizable => status::unhealthy_reason(&response),
         Freshness::Local => status::outage(&response),
     };
+    let mut critical = response.findings.iter().filter(|found| found.severity == "critical");
+    let is_of_service = status::outage(&response).is_none() && critical.all(|found| !found.service.is_empty());
     let subject = args
         .service
+        .filter(|_| is_of_service)
         .map_or_else(|| "the mesh".to_owned(), |name| format!("service {name}"));
     match failure {
         None => Ok(()),

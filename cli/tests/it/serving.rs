@@ -137,6 +137,24 @@ async fn outage_shows_in_services_status_and_locate() {
 }
 
 #[tokio::test]
+async fn status_of_a_service_blames_it_only_for_its_own_findings() {
+    for (service, subject) in [("orders", "service orders"), ("", "the mesh")] {
+        let mut status = Status {
+            health: "unhealthy".into(),
+            findings: orders().findings,
+            ..records::status()
+        };
+        status.findings[0].service = service.into();
+        let node = Fake::default();
+        node.says("GetStatus", [Reply::ok(&status)])
+            .says("GetService", [Reply::ok(&orders())]);
+        let ran = mesh(&node, "status --service orders -o name").await;
+        assert_eq!(ran.exit, 1);
+        assert!(ran.err.contains(&format!("{subject} is unhealthy: ")), "{}", ran.err);
+    }
+}
+
+#[tokio::test]
 async fn node_without_services_is_named_and_gets_no_filter_to_ignore() {
     let node = Fake::default();
     let items = vec![Shard::default()];
