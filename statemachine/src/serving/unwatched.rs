@@ -188,12 +188,7 @@ impl Unwatched {
 
     /// Returns true if an owner has just been found dead, and may not have served since this time.
     pub fn has_lost_owner(&self, mesh: &MeshState, namespace: &NamespaceId, now_ms: u64) -> bool {
-        let owners = self
-            .owners
-            .get(namespace)
-            .filter(|_| self.is_long)
-            .into_iter()
-            .flatten();
+        let owners = self.owners.get(namespace).into_iter().flatten();
         let mut unheard = owners.filter_map(|id| mesh.peer(id).filter(|_| !self.survivors.contains_key(id)));
         unheard.any(|peer| {
             peer.health == Health::Dead && !peer.is_stopped() && now_ms < peer.meta.changed_wall_ms + GAP_MS

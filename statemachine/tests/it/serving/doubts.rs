@@ -596,12 +596,12 @@ fn short_outage_has_a_recovery_if_its_start_may_be_hidden() {
 
 #[test]
 fn death_of_an_unheard_owner_has_a_recovery_although_no_pass_saw_its_shards_unserved() {
-    for (leaderless_ms, is_recovering) in [(1_000, false), (9_000, true)] {
+    for (leaderless_ms, is_heard) in [(1_000, false), (9_000, false), (1_000, true)] {
         let mut leader = Leader::new(2, Ownership::Exclusive);
         leader.world.now_ms += leaderless_ms;
         leader.elect();
         leader.leaderless_ms = leaderless_ms;
-        leader.peers.remove(&0);
+        leader.peers.retain(|peer, _| is_heard || *peer != 0);
         leader.wait(3_000);
         for index in [0, 1].map(|nth| leader.world.state.mesh.owned_by(&peer_id(0)).nth(nth).unwrap().index) {
             run(&mut leader.world, move_to(index, &peer_id(1)));
@@ -612,7 +612,7 @@ fn death_of_an_unheard_owner_has_a_recovery_although_no_pass_saw_its_shards_unse
         }
         leader.crash(0);
         leader.wait(3_000);
-        assert_eq!(leader.live.recovering.contains(&orders()), is_recovering);
+        assert_eq!(leader.live.recovering.contains(&orders()), !is_heard);
     }
 }
 
