@@ -108,7 +108,7 @@ impl Observer {
         self.live.lease_ms = mesh.settings().presence_lease_ms;
         if let Some(unwatched) = &mut self.unwatched {
             self.live.has_unheard = has_unheard || unwatched.misses_owner(input, resumption.at_ms);
-            for (id, doubt) in unwatched.doubts(mesh, input.reports, resumption.at_ms) {
+            for (id, doubt) in unwatched.doubts(input, resumption.at_ms) {
                 entries.entry(id).or_default().push(doubt);
             }
         }

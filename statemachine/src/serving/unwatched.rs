@@ -10,7 +10,7 @@ use super::{
 };
 use crate::{
     MeshState, NamespaceId, PeerId, Revision,
-    presence::{Condition, Reports, Terms},
+    presence::{Condition, ObstacleKind, Reports, Terms},
     record::{Cause, Health, Observation, Peer},
 };
 
@@ -153,6 +153,22 @@ impl Unwatched {
         }
     }
 
+    /// Forgets the changes that an owner had seen by the end of its lease, unless that leaves room for a long outage.
+    fn forget_seen(&mut self, input: &Input<'_>) {
+        for ((owner, _), changes) in &mut self.changes {
+            let Some(state) = input.reports.get(owner) else {
+                continue;
+            };
+            let obstacles = state.report.obstacles.iter();
+            for lost in obstacles.filter(|one| one.kind == ObstacleKind::NoLease) {
+                let ended_ms = input.wall_ms_of(state.last_ms).saturating_sub(lost.age_ms);
+                if ended_ms <= self.lost_ms + LONG_MS + TOLERANCE_MS {
+                    changes.retain(|change| change.revision > lost.seen_revision || change.at_ms > ended_ms);
+                }
+            }
+        }
+    }
+
     /// Returns a doubt for the shards that a peer got during this time, and had not seen when it was heard again.
     ///
     /// After a long time, having seen them proves nothing: a watch can deliver them late, without a leader.
@@ -213,8 +229,10 @@ impl Unwatched {
     }
 
     /// Returns a doubt for each owner without two heartbeats since the mesh time `resumed_ms`. An empty one withdraws it.
-    pub fn doubts(&mut self, mesh: &MeshState, reports: &Reports, resumed_ms: u64) -> Vec<(NamespaceId, Observation)> {
+    pub fn doubts(&mut self, input: &Input<'_>, resumed_ms: u64) -> Vec<(NamespaceId, Observation)> {
+        let Input { mesh, reports, .. } = *input;
         self.read_changes(mesh);
+        self.forget_seen(input);
         let is_original = |peer: &&Peer| peer.joined.as_ref().is_none_or(|one| one.at.wall_ms <= self.lost_ms);
         let health = |id: &PeerId| {
             mesh.peer(id)

@@ -299,6 +299,29 @@ fn change_before_a_long_outage_stays_in_doubt_if_its_owner_catches_up_or_a_move_
 }
 
 #[test]
+fn change_before_a_long_outage_is_not_doubted_if_its_owner_saw_it_within_a_short_lease() {
+    for (lease_ms, cause) in [(10_000, None), (60_000, Some(Cause::Undelivered))] {
+        let mut leader = Leader::new(1, Ownership::Exclusive);
+        leader.crash(0);
+        leader.restart(0);
+        let (lost_ms, seen_revision) = (leader.wall_ms(), leader.world.state.mesh.position().revision);
+        leader.world.now_ms += 90_000;
+        leader.elect();
+        leader.restarted_after_ms = Some(lost_ms);
+        leader.report(0).seen_revision = seen_revision;
+        leader.report(0).obstacles = vec![Obstacle {
+            age_ms: 90_000 - lease_ms,
+            seen_revision,
+            ..obstacle(ObstacleKind::NoLease)
+        }];
+        leader.wait(1_000);
+        leader.report(0).obstacles.clear();
+        leader.wait(5_000);
+        assert_eq!(leader.replay(0, lost_ms + 5_000), cause);
+    }
+}
+
+#[test]
 fn leader_admits_that_an_owner_is_late_after_an_ordinary_election() {
     let mut leader = Leader::new(2, Ownership::Exclusive);
     leader.peers.remove(&1);
