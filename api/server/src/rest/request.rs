@@ -126,7 +126,7 @@ fn read_body(method: &Method, body: &[u8]) -> Result<DynamicMessage, Error> {
         Error::invalid("", format!("cannot read the body: line {} is not UTF-8", error.line))
             .hint("encode the body as UTF-8")
     })?;
-    if text.trim_ascii().is_empty() {
+    if text.trim_matches([' ', '\t', '\r', '\n']).is_empty() {
         return Ok(DynamicMessage::new(method.input.clone()));
     }
     if !method.http.body {

@@ -59,6 +59,7 @@ async fn body_variants_equal_the_clean_body() {
     ] {
         assert_replayed(&post(&world, "peers", content_type, &body).await);
     }
+    post(&world, "peers/p1:cordon", JSON, b"\x0c").await.expect(400);
     let blank = post(&world, "peers/p1:cordon", JSON, b" \r\n").await;
     assert_eq!(blank.expect(200)["status"], "CORDONED");
 }
