@@ -10,7 +10,9 @@ use super::records::Records;
 use crate::wire::convert;
 
 /// Maximum number of causes that are shown after an outage's first.
-const LATER_CAUSES_MAX: usize = 16;
+const LATER_CAUSES_MAX: usize = 64;
+/// Up to this number, short repetitions are shown too.
+const FEW_CAUSES_MAX: usize = 16;
 /// A shorter change is part of every round of a crash loop.
 const CHANGE_MIN_MS: u64 = 3_000;
 /// That time doubles until few enough causes are left. After so many steps it exceeds a month.
@@ -57,7 +59,7 @@ impl Interval {
     }
 
     pub(super) fn has_too_many_causes(&self) -> bool {
-        self.later.len() > LATER_CAUSES_MAX
+        self.later.len() > FEW_CAUSES_MAX
     }
 
     /// Returns the first time of each later cause, and each change that lasted. A wrong state misleads more than a wrong cause.
@@ -84,8 +86,11 @@ impl Interval {
 
     /// Converts the interval. If it has too many causes, the shortest repetitions count as the cause before them.
     pub(super) fn to_message(&self) -> key_timeline::Outage {
-        let mut shown = Vec::from_iter(&self.later);
-        for doublings in 0..DOUBLINGS_MAX {
+        let mut shown = match self.has_too_many_causes() {
+            true => self.lasting_changes(CHANGE_MIN_MS),
+            false => Vec::from_iter(&self.later),
+        };
+        for doublings in 1..DOUBLINGS_MAX {
             if shown.len() > LATER_CAUSES_MAX {
                 shown = self.lasting_changes(CHANGE_MIN_MS << doublings);
             }
@@ -189,11 +194,18 @@ mod tests {
 
     #[test]
     fn cause_that_returns_for_long_is_shown_after_any_number_of_short_ones() {
-        for step in [1, 5] {
-            let starts = (0..=40).map(|index| index * step).chain([300, 400]);
+        for step in [1, 3] {
+            let starts = (0..=80).map(|index| index * step).chain([300, 400]);
             let causes = starts.zip([Cause::LeasesPaused, Cause::ControlPlaneDown].into_iter().cycle());
             let shown = shown(causes.map(|(second, cause)| (second, State::Unserved, cause)), 500);
             assert_eq!(shown[2..], [300, 400]);
         }
+    }
+
+    #[test]
+    fn outage_of_ten_minutes_shows_each_change_of_ten_seconds() {
+        let states = (0..60).zip([State::Uncertain, State::Unserved].into_iter().cycle());
+        let causes = states.map(|(index, state)| (index * 10, state, Cause::ControlPlaneDown));
+        assert_eq!(shown(causes, 600).len(), 59);
     }
 }
