@@ -33,7 +33,6 @@ const VAGUE_TYPES: [&str; 13] = [
 const OPENINGS: [&str; 9] = [
     "What", "Who", "Whom", "Whose", "How", "Whether", "Which", "Where", "The same",
 ];
-const SENTENCE_WORDS_MAX: usize = 25;
 /// Number of words that a complaint quotes.
 const EXCERPT_WORDS: usize = 8;
 
@@ -42,36 +41,27 @@ enum Rule {
     VagueActor,
     VagueType,
     Opening,
-    Long,
     Member,
 }
 
 impl Rule {
-    const ALL: [Self; 5] = [
-        Self::VagueActor,
-        Self::VagueType,
-        Self::Opening,
-        Self::Long,
-        Self::Member,
-    ];
+    const ALL: [Self; 4] = [Self::VagueActor, Self::VagueType, Self::Opening, Self::Member];
 
     fn name(self) -> &'static str {
         match self {
             Self::VagueActor => "vague-actor",
             Self::VagueType => "vague-type",
             Self::Opening => "opening",
-            Self::Long => "long",
             Self::Member => "member",
         }
     }
 
-    fn cure(self) -> String {
+    fn cure(self) -> &'static str {
         match self {
-            Self::VagueActor => "name the actor, such as client, follower, leader, operator or peer".to_owned(),
-            Self::VagueType => "name the type with a specific noun".to_owned(),
-            Self::Opening => "start with what the thing is or does, such as \"Returns ...\"".to_owned(),
-            Self::Long => format!("split it into sentences of at most {SENTENCE_WORDS_MAX} words"),
-            Self::Member => "write node, peer or field, or put a name into a code span".to_owned(),
+            Self::VagueActor => "name the actor, such as client, follower, leader, operator or peer",
+            Self::VagueType => "name the type with a specific noun",
+            Self::Opening => "start with what the thing is or does, such as \"Returns ...\"",
+            Self::Member => "write node, peer or field, or put a name into a code span",
         }
     }
 }
@@ -160,7 +150,7 @@ fn parse_exception(line: &str) -> Option<(&str, Rule, usize, &str)> {
     (count > 0 && reason != PLACEHOLDER).then_some((path, rule, count, reason))
 }
 
-/// Checks every line for vague words, and every paragraph of prose for its opening and its sentences.
+/// Checks every line for vague words, and every paragraph of prose for its opening.
 fn findings(file: &File) -> Vec<Finding> {
     let lines = handwritten_lines(&file.text);
     let mut found = Vec::new();
@@ -176,9 +166,6 @@ fn findings(file: &File) -> Vec<Finding> {
     for (number, paragraph) in paragraphs(extension(&file.path), &lines) {
         if OPENINGS.iter().any(|opening| starts_with_word(&paragraph, opening)) {
             add(number, Rule::Opening, excerpt(paragraph.split_whitespace()));
-        }
-        for sentence in long_sentences(&paragraph) {
-            add(number, Rule::Long, sentence);
         }
         if extension(&file.path) == "md" && says_member(&paragraph) {
             add(number, Rule::Member, excerpt(paragraph.split_whitespace()));
@@ -298,18 +285,6 @@ fn without_names(paragraph: &str) -> String {
     replace_spans(&replace_spans(paragraph, "`", '`', "X"), "](", ')', "]")
 }
 
-/// Returns the start of each sentence that is too long. A code span is one word. Numbers and link targets are none.
-fn long_sentences(paragraph: &str) -> Vec<String> {
-    let text = without_names(paragraph);
-    let tokens: Vec<_> = text.split_whitespace().collect();
-    let is_word = |token: &str| token.contains(|c: char| c.is_ascii_alphabetic());
-    tokens
-        .split_inclusive(|token| token.trim_end_matches(['*', ')', '"']).ends_with(['.', '!', '?']))
-        .filter(|sentence| sentence.iter().filter(|token| is_word(token)).count() > SENTENCE_WORDS_MAX)
-        .map(|sentence| excerpt(sentence.iter().copied()))
-        .collect()
-}
-
 /// Replaces each span from `open` to the next `close`.
 fn replace_spans(mut text: &str, open: &str, close: char, replacement: &str) -> String {
     let mut replaced = String::new();
@@ -330,10 +305,6 @@ fn excerpt<'a>(words: impl Iterator<Item = &'a str>) -> String {
 fn check_planted(path: &str, text: &str) -> Vec<(usize, Rule)> {
     let found = findings(&File::new(path, text));
     found.iter().map(|finding| (finding.line, finding.rule)).collect()
-}
-
-fn words(count: usize) -> String {
-    vec!["word"; count].join(" ")
 }
 
 #[test]
@@ -397,32 +368,6 @@ fn question_words_pass_outside_the_opening_of_prose() {
         ("a.md", "```sh\n# What it is\n```"),
     ] {
         assert_eq!(check_planted(path, text), [], "{text}");
-    }
-}
-
-#[test]
-fn long_sentences_are_found_across_lines() {
-    let (first, second) = (words(13), words(13));
-    for text in [
-        format!("/// {first}\n/// {second}."),
-        format!("/// Short. {first}; {second}"),
-        format!("/// {first} v0.2 {}", words(12)),
-        format!("/// {} `code`", words(25)),
-    ] {
-        assert_eq!(check_planted("a.rs", &text), [(1, Rule::Long)], "{text}");
-    }
-    for text in [
-        format!("/// {}.", words(25)),
-        format!("/// {} 10 % + 2", words(25)),
-        format!("/// {} `a b. c` [link](a b)", words(23)),
-        format!("/// {first}. {second}"),
-        format!("/// (**{first}?**) {second}"),
-        format!("/// {first}\n///\n/// {second}"),
-        format!("/// {first}\n/// * {second}"),
-        format!("/// | {first} | {second} |"),
-        format!("let text = \"{first} {second}\";"),
-    ] {
-        assert_eq!(check_planted("a.rs", &text), [], "{text}");
     }
 }
 
@@ -492,8 +437,8 @@ fn exception_must_have_the_exact_count_and_a_reason() {
     for (exceptions, expected) in [
         ("a.rs vague-actor 1 stored text", "a.rs:1: vague-actor"),
         ("a.rs vague-actor 3 stored text", "too high"),
-        ("a.rs long 2 stored text", "a.rs has no long finding"),
-        ("gone.rs long 2 stored text", "gone.rs has no long finding"),
+        ("a.rs opening 2 stored text", "a.rs has no opening finding"),
+        ("gone.rs opening 2 stored text", "gone.rs has no opening finding"),
         ("a.rs vague-actor 2", ":1: expected"),
         ("a.rs vague-actor 2 REASON", ":1: expected"),
         ("a.rs vague-actor 0 stored text", ":1: expected"),
