@@ -137,7 +137,7 @@ def stateful_set(service: Service, old: list[Agent]) -> list[Agent]:
     return new
 
 
-# The fewest moves per shard that any placement needs: see docs/concepts/placement-rules.md.
+# The fewest moves per shard that any placement needs: see docs/reference/placement-rules.md.
 @pytest.mark.parametrize(
     ("deploy", "fewest", "with_sockets"),
     [(surge_of_one, 1, False), (surge_of_one, 1, True), (kubernetes_defaults, 1.2, False), (stateful_set, 1.4, False)],

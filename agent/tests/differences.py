@@ -1,6 +1,6 @@
 """Sends generated exchanges directly, through nginx, and through one and two agents.
 
-docs/services/differences.md must list every difference from the direct way. MESHKIT_EXCHANGE_SEED chooses other exchanges.
+docs/reference/differences.md must list every difference from the direct way. MESHKIT_EXCHANGE_SEED chooses other exchanges.
 """
 
 import hashlib
@@ -98,7 +98,7 @@ def compare(direct: Message, proxied: Message) -> dict[str, str]:
 
 def listed(proxy: str) -> set[str]:
     """Returns the differences that the manual allows for `agent` or `nginx`."""
-    text = (ROOT / "docs/services/differences.md").read_text()
+    text = (ROOT / "docs/reference/differences.md").read_text()
     rows = re.findall(rf"^\| (?:both|{proxy}) \| (.+) \| (.+) \| (.+) \| .+ \|$", text, re.MULTILINE)
     return {
         f"{verb} {side} {part.strip('`').title() if '`' in part else part}"

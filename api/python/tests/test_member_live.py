@@ -1,4 +1,4 @@
-"""Members, and the program in docs/services/peer-protocol.md, against the built programs."""
+"""Members, and the program in docs/reference/peer-protocol.md, against the built programs."""
 
 import asyncio
 import os
@@ -129,7 +129,7 @@ def test_next_owner_starts_only_after_the_last_request_of_the_old_one(service: D
 
 
 def test_documented_plain_grpc_peer_receives_and_gives_up_a_shard(service: DevMesh, tmp_path: Path) -> None:
-    page = (ROOT / "docs/services/peer-protocol.md").read_text("utf-8")
+    page = (ROOT / "docs/reference/peer-protocol.md").read_text("utf-8")
     (program,), (commands,) = (re.findall(f"```{kind}\n(.*?)```", page, re.DOTALL) for kind in ("python", "sh"))
     assert len(program.splitlines()) <= 60
     (tmp_path / "peer.py").write_text(program)

@@ -2,7 +2,7 @@
 //!
 //! A [`Member`](crate::peer::Member) locks a file that holds its secret. A sentinel or a successor that gets the lock
 //! reports the crash, and the peer's shards move without waiting for its lease.
-//! `docs/concepts/ownership-rules.md` has the format.
+//! `docs/reference/ownership-rules.md` has the format.
 
 mod file;
 mod folder;

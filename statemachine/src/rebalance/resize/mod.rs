@@ -1,7 +1,7 @@
 //! Decides which shards of elastic namespaces to split, to merge, and to give readers. No decision here changes an owner.
 //!
 //! All thresholds are relative to the mean fair share of the namespace's live peers.
-//! docs/concepts/placement-rules.md lists the rules.
+//! docs/reference/placement-rules.md lists the rules.
 //! A [`Resizer`] lives for one leadership, and holds only timers and counts of reports.
 
 mod merges;

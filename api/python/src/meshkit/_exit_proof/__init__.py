@@ -2,5 +2,5 @@
 
 A member locks a file that holds its secret. A sentinel or a successor that gets the lock reports the crash, and the
 peer's shards move without waiting for its lease.
-docs/concepts/ownership-rules.md has the format, which the Rust SDK shares.
+docs/reference/ownership-rules.md has the format, which the Rust SDK shares.
 """
