@@ -14,7 +14,7 @@ use crate::{commands::Command, output::Format, values::Freshness};
 #[derive(Debug, Parser)]
 #[command(
     name = "mesh",
-    version,
+    version = crate::commands::version::FULL_VERSION.as_str(),
     about = "Operates a MeshKit mesh",
     long_about = "Operates a MeshKit mesh. Any node can be the endpoint: mutations are routed to the leader of the active cluster.",
     disable_help_subcommand = true,

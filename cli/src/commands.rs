@@ -30,7 +30,7 @@ mod shards;
 mod status;
 mod support;
 mod upgrade;
-mod version;
+pub mod version;
 mod watch;
 mod why;
 

@@ -1,11 +1,19 @@
 //! The command line of `meshkit-node`.
 
 use std::path::PathBuf;
+use std::sync::LazyLock;
 
 use clap::{Parser, Subcommand};
 
 use crate::commands::paths::{input_file, secret_file};
 use crate::commands::{certs, dev, kubernetes, recover, restore, setup, witness};
+
+/// What `--version` prints: a packaged program adds its commit. Only `scripts/dist.sh` sets the variable, because cargo
+/// compiles this crate again whenever its value changes.
+static FULL_VERSION: LazyLock<String> = LazyLock::new(|| match option_env!("MESHKIT_BUILD_COMMIT") {
+    Some(commit) => format!("{} ({commit})", crate::VERSION),
+    None => crate::VERSION.to_owned(),
+});
 
 /// Runs a node of a MeshKit cluster.
 ///
@@ -16,7 +24,7 @@ use crate::commands::{certs, dev, kubernetes, recover, restore, setup, witness};
 #[derive(Debug, Parser)]
 #[command(
     name = "meshkit-node",
-    version = crate::VERSION,
+    version = FULL_VERSION.as_str(),
     max_term_width = 100,
     args_conflicts_with_subcommands = true
 )]

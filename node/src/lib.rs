@@ -28,7 +28,7 @@ pub mod program;
 pub mod running;
 pub mod telemetry;
 
-/// The version that this program reports: in `--version`, and to the cluster.
+/// The version that this program reports to the cluster. `--version` of a packaged program adds the commit.
 pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 pub use config::Config;
