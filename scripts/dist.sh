@@ -13,6 +13,8 @@ cd "$ROOT"
 host=$(rustc --print host-tuple)
 out=$TARGET_DIR/dist-pgo
 work=$TARGET_DIR/pgo-training
+# `mesh` and the node read MESHKIT_BUILD_COMMIT when they are compiled, and name it in their version.
+commit=$(scripts/commit.sh)
 
 # Code that no workload runs is optimised for size. So the list has to cover every path whose speed matters.
 WORKLOADS=(
@@ -38,19 +40,19 @@ find_profdata() {
 
 # build_node FOLDER FLAG: builds the node with one more compiler flag. With --target, build scripts do not get the flag.
 build_node() {
-    cargo_build --profile dist --target "$host" --config "target.$host.rustflags=['$2']" -p meshkit-node
+    MESHKIT_BUILD_COMMIT=$commit cargo_build --profile dist --target "$host" --config "target.$host.rustflags=['$2']" -p meshkit-node
     install -D -t "$1" "$TARGET_DIR/$host/dist/meshkit-node"
 }
 
 step_clients() {
-    cargo_build --profile dist -p meshkit-cli -p meshkit-bench -p meshkit-fleet
+    MESHKIT_BUILD_COMMIT=$commit cargo_build --profile dist -p meshkit-cli -p meshkit-bench -p meshkit-fleet
     install -D -t "$out" "$TARGET_DIR"/dist/{mesh,meshkit-bench,meshkit-fleet}
 }
 
 # Links `mesh` again, for images without this machine's C library. A static glibc cannot safely load the name services
 # of another system, so it does not replace the first.
 step_static() {
-    cargo rustc --locked --profile dist -p meshkit-cli --bin mesh -- -Ctarget-feature=+crt-static
+    MESHKIT_BUILD_COMMIT=$commit cargo rustc --locked --profile dist -p meshkit-cli --bin mesh -- -Ctarget-feature=+crt-static
     install -D -t "$out/static" "$TARGET_DIR/dist/mesh"
     ! readelf --program-headers "$out/static/mesh" | grep -q INTERP || die "cannot link mesh statically"
 }

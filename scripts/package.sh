@@ -21,15 +21,33 @@ fail() {
 build_programs() {
     # shellcheck source=scripts/setup.sh
     . "$root/scripts/setup.sh"
+    commit=$("$root/scripts/commit.sh")
     "$root/scripts/dist.sh"
     programs=$TARGET_DIR/dist-pgo
 }
 
-# stage_program NAME FILE: copies a program of this version, without its symbols.
+# Fails unless all programs have this version and one commit: the tree's if this script built them, or else the node's.
+check_versions() {
+    local name program found wanted
+    for name in meshkit-node mesh static/mesh; do
+        program=$programs/$name
+        [[ $name != static/mesh || -e $program ]] || continue
+        [[ -x $program ]] || fail "cannot package $program: there is no such program"
+
+        found=$("$program" --version | cut -d' ' -f2-)
+        if [[ $name == meshkit-node && -z $commit && $found =~ \((.+)\)$ ]]; then commit=${BASH_REMATCH[1]}; fi
+        wanted=$version${commit:+ ($commit)}
+        [[ $found == "$wanted" ]] || fail "cannot package $program: its version is $found, and not $wanted"
+    done
+    case $commit in
+    '') echo "package: the programs name no commit, because scripts/dist.sh did not build them" >&2 ;;
+    unknown | *-modified) echo "package: the programs were not built from a clean checkout; their version is $wanted" >&2 ;;
+    esac
+}
+
+# stage_program NAME FILE: copies a program without its symbols.
 stage_program() {
     local program=$programs/$1
-    [[ -x $program ]] || fail "cannot package $program: there is no such program"
-    [[ $("$program" --version | cut -d' ' -f2) == "$version" ]] || fail "cannot package $program: its version is not $version"
     strip --remove-section=.comment -o "$2" "$program"
     chmod 755 "$2"
 }
@@ -124,7 +142,7 @@ publish() {
     (cd "$out" && cut -d' ' -f3 SHA256SUMS | xargs du -h SHA256SUMS)
 }
 
-programs='' out=$root/target/packages base=debian:12-slim
+programs='' commit='' out=$root/target/packages base=debian:12-slim
 deb_compressor=xz level=6 image=true
 while [[ $# -gt 0 ]]; do
     case $1 in
@@ -148,6 +166,7 @@ maintainer="${DEBFULLNAME:-The MeshKit authors} <${DEBEMAIL:-maintainers@meshkit
 mkdir -p -- "$out"
 out=$(realpath -- "$out")
 [[ -n $programs ]] || build_programs
+check_versions
 SOURCE_DATE_EPOCH=${SOURCE_DATE_EPOCH:-$(git -C "$root" log -1 --format=%ct 2>/dev/null || date +%s)}
 export SOURCE_DATE_EPOCH
 work=$(mktemp -d "$out/.work.XXXXXX")

@@ -8,6 +8,8 @@ set -euo pipefail
 here=$(cd -- "$(dirname -- "${BASH_SOURCE[0]}")" && pwd)
 trap 'echo "packages: failed: $BASH_COMMAND" >&2' ERR
 
+"$here/test-commit.sh" "$2/commit"
+
 mkdir -p "$2/programs/static"
 ln -s "$(realpath -- "$1")"/{meshkit-node,mesh} "$2/programs"
 # A debug build has no static mesh, so the ordinary one takes its place.
