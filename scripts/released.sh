@@ -8,8 +8,8 @@ set -euo pipefail
 # shellcheck source=scripts/setup.sh
 . "$(dirname -- "${BASH_SOURCE[0]}")/setup.sh"
 
-version=0.3.0
-commit=91c7fcdb97af29e26bf2f3899420aabd0beae7cd
+version=0.4.0
+commit=0135757f11c47741f7ab351df8e1b0284541558b
 programs=(meshkit-node mesh)
 kept=$MESHKIT_CACHE/meshkit-$version-${commit:0:7}-$(uname -m)
 

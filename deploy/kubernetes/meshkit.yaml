@@ -241,7 +241,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: backup
-          image: "meshkit:0.4.0"
+          image: "meshkit:0.5.0"
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -346,7 +346,7 @@ spec:
                 "secret": "meshkit-node-3"
               }
             ],
-            "checksum": "c56a6a97d32eeef5b635342bcd70ca6cb2ba0fe6848b66183a9b0505850de195",
+            "checksum": "8b9c52468412964df8a5bf6b4badff0cce77e96ff83028ace82fdd52dce0b34b",
             "clientNamespaces": [
               "meshkit"
             ],
@@ -374,7 +374,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: controller
-          image: "meshkit:0.4.0"
+          image: "meshkit:0.5.0"
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -419,7 +419,7 @@ metadata:
     app.kubernetes.io/instance: meshkit
     app.kubernetes.io/name: meshkit
   annotations:
-    meshkit/checksum: "c56a6a97d32eeef5b635342bcd70ca6cb2ba0fe6848b66183a9b0505850de195"
+    meshkit/checksum: "8b9c52468412964df8a5bf6b4badff0cce77e96ff83028ace82fdd52dce0b34b"
     meshkit/chart: "meshkit"
     meshkit/one-voter-per-machine: "true"
 spec:
@@ -500,7 +500,7 @@ spec:
             matchLabels: {app: meshkit}
       initContainers:
         - name: prepare
-          image: "meshkit:0.4.0"
+          image: "meshkit:0.5.0"
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -525,7 +525,7 @@ spec:
             - {name: data, mountPath: /var/lib/meshkit}
       containers:
         - name: node
-          image: "meshkit:0.4.0"
+          image: "meshkit:0.5.0"
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
