@@ -22,7 +22,7 @@ pub fn hex(bytes: &[u8]) -> String {
 }
 
 /// Golden files that a release has frozen.
-const RELEASED: [&str; 17] = [
+const RELEASED: [&str; 22] = [
     "level-1.txt",
     "level-2.txt",
     "level-3.txt",
@@ -33,12 +33,17 @@ const RELEASED: [&str; 17] = [
     "level-4-limited-scopes.txt",
     "level-4-read-only.txt",
     "level-4-recovery.txt",
+    "level-5-limited-scopes.txt",
+    "level-5-serving.txt",
     "texts-level-1.txt",
     "texts-level-2.txt",
     "texts-level-3.txt",
     "texts-level-3-rejections.txt",
     "texts-level-4.txt",
     "texts-level-4-rejections.txt",
+    "texts-level-5.txt",
+    "texts-level-5-rejections.txt",
+    "texts-level-5-services.txt",
     "texts-rejections.txt",
 ];
 

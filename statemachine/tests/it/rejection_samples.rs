@@ -11,6 +11,11 @@ use statemachine::{
 
 /// Returns at least one sample of every rejection. Add samples of new rejections here.
 pub fn all() -> Vec<Rejection> {
+    of_level_5()
+}
+
+/// Returns the samples of feature level 5, in the order of `texts-level-5-rejections.txt`.
+pub fn of_level_5() -> Vec<Rejection> {
     let added = [Rejection::ServicePeersLow {
         service: "shop".parse().unwrap(),
         cluster: ClusterId::new("c1").unwrap(),

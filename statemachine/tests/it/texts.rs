@@ -4,6 +4,7 @@
 //! Each line of a golden file is one unit: its action, its outcome, its texts, and a prefix of its hash.
 
 mod mesh;
+mod services;
 mod shards;
 mod variants;
 
@@ -115,6 +116,15 @@ fn texts_of_level_3_are_those_of_the_second_release() {
 #[test]
 fn texts_of_level_4_are_those_of_the_third_release() {
     golden("texts-level-4.txt", &all_scenarios(4));
+}
+
+#[test]
+fn texts_of_level_5_are_those_of_the_fourth_release() {
+    golden("texts-level-5.txt", &all_scenarios(5));
+
+    let mut script = Script::at_level(5);
+    services::level_5(&mut script);
+    golden("texts-level-5-services.txt", &script.text);
 }
 
 fn all_scenarios(level: u32) -> String {

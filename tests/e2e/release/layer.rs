@@ -1,4 +1,4 @@
-//! A program for the tower layer of release 0.3.0. It never changes, and the test is that it compiles.
+//! A program for the tower layer of release 0.3.0 and later. Its functions never change, and the test is that they compile.
 #![allow(dead_code, reason = "it only has to compile")]
 
 use std::{path::PathBuf, time::Duration};
@@ -26,4 +26,14 @@ async fn serve(join: Join) -> Result<axum::Router> {
     shards.leave().await?;
     tokio::spawn(shards.clone().shutdown());
     Ok(axum::Router::new().layer(shards))
+}
+
+/// The additions of release 0.4.0.
+fn options_of_0_4_0(mut options: Options, shards: &ShardLayer) -> Option<String> {
+    options.streams.push("GET:/poll".to_owned());
+    options.settle = Duration::ZERO;
+    options.max_requests = 1_usize;
+    options.access_log = Some(PathBuf::new());
+    options.counts_keys = true;
+    shards.hot_keys()
 }

@@ -41,6 +41,7 @@ macro_rules! calls {
     };
 }
 
+mod fourth;
 mod second;
 mod third;
 

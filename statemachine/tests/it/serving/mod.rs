@@ -61,7 +61,11 @@ fn obstacle(kind: ObstacleKind) -> Obstacle {
 impl Leader {
     /// Starts a service with two shards for each peer.
     fn new(peers: u8, ownership: Ownership) -> Self {
-        let mut world = World::new();
+        Self::at_level(statemachine::FEATURE_LEVEL, peers, ownership)
+    }
+
+    fn at_level(level: u32, peers: u8, ownership: Ownership) -> Self {
+        let mut world = World::at_level(level);
         run(
             &mut world,
             CreateServiceNamespace {

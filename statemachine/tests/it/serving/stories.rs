@@ -574,7 +574,7 @@ fn nothing_is_written_without_peers_or_below_the_level() {
 
 #[test]
 fn record_has_a_stable_encoding_and_goes_with_its_namespace() {
-    let mut leader = service(1);
+    let mut leader = Leader::at_level(5, 1, Ownership::Exclusive);
     for time_ms in [12_000, 10_000] {
         leader.report(0).obstacles.clear();
         leader.wait(6_000);

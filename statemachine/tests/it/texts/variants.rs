@@ -47,3 +47,12 @@ fn sentence_of_every_rejection_at_level_4_is_that_of_the_third_release() {
     }
     golden("texts-level-4-rejections.txt", &text);
 }
+
+#[test]
+fn sentence_of_every_rejection_at_level_5_is_that_of_the_fourth_release() {
+    let mut text = String::new();
+    for rejection in rejection_samples::of_level_5() {
+        writeln!(text, "{}: {}", rejection.code(), rejection.detail_at(5)).unwrap();
+    }
+    golden("texts-level-5-rejections.txt", &text);
+}
