@@ -5,6 +5,7 @@
 //! `report` has the metrics and the access log. [`layer`] takes the same way inside a Rust server.
 //! Nothing here fences the service's writes: only its store can.
 
+mod address;
 mod admin;
 mod custody;
 mod duration;
@@ -23,6 +24,6 @@ mod signals;
 
 pub use self::{
     lifecycle::{run_agent, run_proxy},
-    options::{AgentOptions, ProxyOptions},
+    options::{AgentOptions, PORT_PLACEHOLDER, ProxyOptions},
     process::keeper::{run as run_keeper, supervise},
 };

@@ -148,7 +148,7 @@ pub async fn run_proxy(client: Client, options: ProxyOptions) -> Result<u8> {
 ///
 /// # Errors
 /// A flag is wrong, the service does not become healthy, or the peer cannot join or fails.
-pub async fn run_agent(client: Client, options: AgentOptions) -> Result<u8> {
+pub async fn run_agent(client: Client, mut options: AgentOptions) -> Result<u8> {
     let _log = log::start();
     let (mut signals, admin) = set_up(&options.routing, Some(&options.service), options.namespace())?;
     let listener = options
@@ -160,6 +160,7 @@ pub async fn run_agent(client: Client, options: AgentOptions) -> Result<u8> {
         return Ok(0);
     };
     options.check(namespace.is_exclusive, namespace.is_elastic)?;
+    let _port = choose_port(&mut options)?;
     let limits = Limits {
         drain: options.routing.drain,
         settle: options.settle,
@@ -179,6 +180,21 @@ pub async fn run_agent(client: Client, options: AgentOptions) -> Result<u8> {
     };
     agent.admin.reporter.flush().await;
     result
+}
+
+/// Chooses the port of a service that has no `--upstream`. It is reserved until the result is dropped.
+fn choose_port(options: &mut AgentOptions) -> Result<Option<Port>> {
+    if options.per_shard || options.upstream.is_some() {
+        return Ok(None);
+    }
+
+    let port = Port::reserve(&format!("{:?}", SystemTime::now())).map_err(|error| {
+        let detail = format!("cannot choose a port for the service: {error}");
+        Error::invalid(detail, "give the service a fixed port, and name it with --upstream")
+    })?;
+    tracing::info!(port = port.number, "chose a port for the service");
+    options.use_port(port.number);
+    Ok(Some(port))
 }
 
 struct Agent {

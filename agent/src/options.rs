@@ -10,6 +10,7 @@ use clap::{Args, ValueEnum};
 use http::{Uri, uri::Authority};
 
 use crate::{
+    address,
     duration::{duration, positive_duration},
     health::HealthOptions,
     http::tls::TlsOptions,
@@ -20,6 +21,8 @@ use crate::{
 /// Added to the time limits that the flags give, for the agent's own work.
 pub(crate) const MARGIN: Duration = Duration::from_secs(5);
 pub(crate) const REQUESTS_MAX: NonZeroUsize = NonZeroUsize::new(10_000).unwrap();
+/// The text in a command that the agent replaces with a free port.
+pub const PORT_PLACEHOLDER: &str = "{port}";
 const NUMBERS_CHANGE: &str = "the command has {shard}, but the numbers of an elastic namespace change at each split";
 
 /// Arguments of `mesh agent`.
@@ -34,11 +37,11 @@ pub struct AgentOptions {
     /// Run one process for each owned shard; the command may have {shard} and {namespace}, and with --listen it needs {port}
     #[arg(long, conflicts_with_all = ["upstream", "reads", "cache", "hooks"])]
     pub(crate) per_shard: bool,
-    /// The address for clients and other agents, such as 0.0.0.0:8080
-    #[arg(long, value_name = "ADDRESS", required_unless_present = "per_shard")]
+    /// The address for clients and other agents, such as :8080 for all interfaces
+    #[arg(long, value_name = "ADDRESS", required_unless_present = "per_shard", value_parser = address::listener)]
     pub(crate) listen: Option<SocketAddr>,
-    /// The address at which the command listens, such as 127.0.0.1:8081 or http://localhost:8081
-    #[arg(long, value_name = "ADDRESS", required_unless_present = "per_shard", value_parser = upstream)]
+    /// The address at which the command listens, such as 127.0.0.1:8081; not needed if the command has {port}
+    #[arg(long, value_name = "ADDRESS", value_parser = address::upstream)]
     pub(crate) upstream: Option<Authority>,
     /// The address at which others reach --listen [default: this machine's address toward the mesh]
     #[arg(long, value_name = "HOST:PORT", value_parser = api_input::address::bracket)]
@@ -50,11 +53,11 @@ pub struct AgentOptions {
     /// Refuse further requests with 503 while the service has this many to answer; open streams do not count
     #[arg(long, value_name = "N", default_value_t = REQUESTS_MAX, help_heading = "Routing")]
     max_requests: NonZeroUsize,
-    /// The way in which the service forgets a shard that it has lost; required for an exclusive namespace
+    /// The way in which the service forgets a shard that it has lost; required unless the namespace's ownership is affinity
     #[arg(long, value_name = "HOW", value_enum, help_heading = "Hand-over")]
     pub(crate) cache: Option<Cache>,
-    /// Post to URL/prepare, /start, /stop and /abandon when a shard comes or goes
-    #[arg(long, value_name = "URL", value_parser = hooks_url, required_if_eq("cache", "hooks"))]
+    /// Post to URL/prepare, /start, /stop and /abandon when a shard comes or goes; a path such as /mesh is at the service's address
+    #[arg(long, value_name = "URL", value_parser = address::hooks, required_if_eq("cache", "hooks"))]
     #[arg(help_heading = "Hand-over")]
     pub(crate) hooks: Option<Uri>,
     /// At a split or merge, post once to URL/resize instead of /stop and /start
@@ -90,7 +93,7 @@ pub struct AgentOptions {
     pub(crate) state_dir: Option<PathBuf>,
     #[command(flatten)]
     pub(crate) routing: RoutingOptions,
-    /// The service's command
+    /// The service's command. Without --upstream, the agent writes a free port in place of {port}
     #[arg(last = true, required = true, value_name = "COMMAND")]
     pub(crate) command: Vec<String>,
 }
@@ -102,7 +105,7 @@ pub struct ProxyOptions {
     #[arg(long, value_name = "NAME")]
     pub(crate) namespace: String,
     /// The address for clients, such as 127.0.0.1:8080
-    #[arg(long, value_name = "ADDRESS", required_unless_present = "admin")]
+    #[arg(long, value_name = "ADDRESS", required_unless_present = "admin", value_parser = address::listener)]
     pub(crate) listen: Option<SocketAddr>,
     #[command(flatten)]
     pub(crate) routing: RoutingOptions,
@@ -122,7 +125,7 @@ pub(crate) struct RoutingOptions {
     #[arg(long, value_name = "RULE", help_heading = "Routing")]
     streams: Vec<RequestRule>,
     /// The address for /readyz, /livez, /metrics and /locate
-    #[arg(long, value_name = "ADDRESS")]
+    #[arg(long, value_name = "ADDRESS", value_parser = address::listener)]
     pub admin: Option<SocketAddr>,
     /// Write a line of JSON for each request to this file, or with - to standard output
     #[arg(long, value_name = "FILE", value_parser = api_input::path::parse)]
@@ -178,6 +181,14 @@ impl AgentOptions {
         })
     }
 
+    /// Makes `port` the service's: in its command, and as `--upstream`.
+    pub(crate) fn use_port(&mut self, port: u16) {
+        self.upstream = address::loopback(port);
+        for word in &mut self.command {
+            *word = word.replace(PORT_PLACEHOLDER, &port.to_string());
+        }
+    }
+
     fn has_placeholder(&self, name: &str) -> bool {
         self.per_shard && self.command.iter().any(|word| word.contains(name))
     }
@@ -219,7 +230,7 @@ impl AgentOptions {
                 "--cache is missing, and a service that remembers a shard can lose updates",
                 "give --cache none if it keeps nothing between requests, or else token, hooks or restart",
             )
-        } else if self.per_shard && is_routed && !self.has_placeholder("{port}") {
+        } else if self.per_shard && is_routed && !self.has_placeholder(PORT_PLACEHOLDER) {
             (
                 "the command has no {port}",
                 "give each process its port, as in `-- env PORT={port} npm start`",
@@ -305,25 +316,4 @@ pub(crate) enum Cache {
 pub(crate) enum NoKey {
     Refuse,
     Local,
-}
-
-fn upstream(text: &str) -> std::result::Result<Authority, &'static str> {
-    let parse = || {
-        let url = text.trim().trim_end_matches('/').parse::<Uri>().ok()?;
-        let authority = url
-            .authority()
-            .filter(|authority| !authority.host().is_empty() && !text.contains(['@', '?']))?;
-        match (url.scheme_str(), url.path(), authority.port()) {
-            (None | Some("http"), "" | "/", Some(_)) => Some(authority.clone()),
-            (Some("http"), "/", None) => format!("{authority}:80").parse().ok(),
-            _ => None,
-        }
-    };
-    parse().ok_or("give a host and a port without TLS or a path, such as 127.0.0.1:8081 or http://localhost:8081")
-}
-
-fn hooks_url(text: &str) -> std::result::Result<Uri, &'static str> {
-    let url = text.parse::<Uri>().ok();
-    url.filter(|url| url.scheme_str() == Some("http") && url.query().is_none())
-        .ok_or("give a URL without a query, such as http://127.0.0.1:8081/mesh")
 }

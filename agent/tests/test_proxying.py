@@ -13,7 +13,7 @@ from pathlib import Path
 
 import grpc
 import pytest
-from agents import HOST, Agent, Service, needs, request
+from agents import HERE, HOST, Agent, Service, free_port, needs, request
 from calls import AUTHORITY, WAIT_S, begin_upload, connect, echo_grpc, grpc_service, open_channel
 from devmesh import PROGRAMS, run, wait_for
 
@@ -168,3 +168,15 @@ def test_cors_preflight_needs_no_key_and_gets_no_token(service: Service) -> None
 def test_upstream_may_be_a_name_or_a_url(service: Service, upstream: str) -> None:
     service.create(1)
     assert request(service.start("a", "--upstream", upstream).port, "/echo/k").status == 200
+
+
+def test_agent_without_upstream_gives_the_command_a_port_and_posts_hooks_there(service: Service) -> None:
+    service.create(1)
+    port = free_port()
+    flags = ["--listen", f"{HOST}:{port}", "--key", "path:2", "--cache", "hooks", "--hooks", "/hooks"]
+    command = [sys.executable, str(HERE / "plain_service.py"), "{port}", str(service.folder), "hooks"]
+    agent = service.spawn("a", port, "agent", "--service", service.name, *flags, "--", *command)
+    wait_for(agent.is_ready)
+
+    assert request(port, "/echo/k").status == 200
+    assert "start" in [json.loads(line)["hook"] for line in service.lines("hooks")]

@@ -58,7 +58,8 @@ impl Hooks {
         let request = Request::post(format!("{}/{name}", url.path().trim_end_matches('/')))
             .header(CONTENT_TYPE, "application/json")
             .body(Bytes::from(body.to_string()).into());
-        let address = url.authority().map_or("", |authority| authority.as_str());
+        let service_address = self.service.upstream.address.as_str();
+        let address = url.authority().map_or(service_address, |authority| authority.as_str());
         match timeout(
             self.timeout,
             health::call(&self.service.upstream.client, address, request),
