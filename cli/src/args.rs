@@ -17,8 +17,8 @@ use crate::{commands::Command, output::Format, values::Freshness};
     version = crate::commands::version::FULL_VERSION.as_str(),
     about = "Operates a MeshKit mesh",
     long_about = "Operates a MeshKit mesh. Any node can be the endpoint: mutations are routed to the leader of the active cluster.",
-    disable_help_subcommand = true,
     arg_required_else_help = true,
+    after_help = "`mesh help COMMAND` explains a command.",
     after_long_help = "Exit codes: 0 ok · 1 differs, denied, not found, unhealthy · 2 usage · 3 cannot connect, no leader · \
         4 authentication or scope · 5 conflict · 6 precondition, guardrail, limit · 7 timeout · 130 interrupted\n\n\
         Environment: MESH_CONTEXT MESH_ENDPOINTS MESH_CA MESH_TOKEN MESH_TOKEN_FILE MESH_CERT MESH_KEY MESH_TIMEOUT \

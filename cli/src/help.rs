@@ -1,5 +1,7 @@
 //! Groups the commands in `mesh --help` by task. clap has headings only for flags.
 
+pub mod daemons;
+
 use clap::Command;
 
 /// Each heading, with the names of its commands.

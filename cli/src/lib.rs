@@ -37,6 +37,8 @@ mod history_loss;
 mod labels;
 mod listing;
 mod login;
+mod missing_flags;
+mod misspelt_setting;
 mod mutation;
 mod nodes;
 pub mod output;
@@ -46,6 +48,7 @@ mod preview;
 mod progress;
 mod prompt;
 mod services;
+mod shorthand;
 mod silent;
 mod staged;
 mod streams;
@@ -99,7 +102,9 @@ pub fn main() -> u8 {
 pub async fn run(arguments: Vec<OsString>, environment: Environment, streams: &mut Streams) -> u8 {
     let json = errors::wants_json(&arguments, &environment);
     let mut name = String::new();
-    let parsed = command().try_get_matches_from(arguments).and_then(|matches| {
+    let mesh = command();
+    let arguments = shorthand::expand(&mesh, arguments);
+    let parsed = missing_flags::parse(mesh, command, &arguments).and_then(|matches| {
         name = command_name(&matches);
         Cli::from_arg_matches(&matches)
     });
@@ -213,7 +218,8 @@ fn command_name(matches: &clap::ArgMatches) -> String {
 
 /// Returns the command tree, for help, completions and tests.
 pub fn command() -> clap::Command {
-    help::group_commands(allow_negative_numbers(Cli::command()))
+    let mesh = shorthand::declare(allow_negative_numbers(Cli::command()));
+    help::group_commands(help::daemons::describe(mesh))
 }
 
 /// Lets options take negative numbers, so that their own parsers report the valid range instead of "unexpected

@@ -23,6 +23,22 @@ pub async fn confirm(app: &mut App<'_>, yes: bool, question: &str) -> Result<(),
     }
 }
 
+/// Fails if a question would be asked about a record that does not exist. `lookup` reads the record, and runs only then.
+pub async fn require_record<T>(
+    app: &App<'_>,
+    yes: bool,
+    lookup: impl Future<Output = api_client::Result<T>>,
+) -> Result<(), Failure> {
+    if yes || !app.streams.can_prompt {
+        return Ok(());
+    }
+    match lookup.await {
+        Err(error) if error.code() == "not_found" => Err(error.into()),
+        // The change may succeed although the read fails, and otherwise reports its own error.
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
 /// Asks `question` at the terminal. Returns true only for `y` or `yes`.
 pub async fn ask(app: &mut App<'_>, question: &str) -> Result<bool, Failure> {
     write!(app.streams.err, "{question} [y/N] ")?;

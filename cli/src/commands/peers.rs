@@ -38,7 +38,7 @@ pub enum Verb {
     Label(label::Args),
     /// Change a peer's weight, region, zone, role or endpoints
     Set(set::Args),
-    /// Remove a peer that holds nothing (asks)
+    /// Remove a peer that has no shards (asks)
     Deregister(deregister::Args),
 }
 

@@ -14,7 +14,7 @@ use crate::{app::App, failure::Failure, listing, output::why, services::explain_
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The namespace's id
-    #[arg(value_parser = values::id)]
+    #[arg(value_name = "NAMESPACE", value_parser = values::id)]
     namespace: String,
     /// The key, as text. Only its hash is sent
     #[arg(value_name = "KEY", value_parser = clap::builder::NonEmptyStringValueParser::new())]

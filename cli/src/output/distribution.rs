@@ -114,9 +114,9 @@ impl ShardCounts {
 pub fn describe_silent_owners(shards: Option<u64>) -> Option<String> {
     match shards {
         Some(0) => None,
-        Some(1) => Some("1 owned by a silent peer: mesh presence list".to_owned()),
-        Some(more) => Some(format!("{more} owned by silent peers: mesh presence list")),
-        None => Some("the number owned by silent peers is unknown: mesh presence list".to_owned()),
+        Some(1) => Some("1 owned by a silent peer: see `mesh presence list`".to_owned()),
+        Some(more) => Some(format!("{more} owned by silent peers: see `mesh presence list`")),
+        None => Some("the number owned by silent peers is unknown: see `mesh presence list`".to_owned()),
     }
 }
 

@@ -10,7 +10,13 @@ impl Show for History {
     }
 
     fn header(_: bool) -> Vec<&'static str> {
-        vec!["oldest", "newest", "last checkpoint", "checkpoints", "etag"]
+        vec![
+            "oldest revision",
+            "newest revision",
+            "last checkpoint",
+            "checkpoints",
+            "etag",
+        ]
     }
 
     fn row(&self, _: DisplayOptions) -> Vec<Text> {
@@ -37,7 +43,7 @@ impl Show for Compaction {
     }
 
     fn header(_: bool) -> Vec<&'static str> {
-        vec!["oldest", "etag"]
+        vec!["oldest revision", "etag"]
     }
 
     fn row(&self, _: DisplayOptions) -> Vec<Text> {

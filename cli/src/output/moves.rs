@@ -13,16 +13,15 @@ const CHANGES_MAX: usize = 20;
 /// Lays out the result of a simulation.
 pub fn render_simulation(response: &SimulateShardsResponse, weights: &Weights, display: DisplayOptions) -> String {
     let mut text = format!(
-        "{} of {} would move ({}), {} of them unavoidably",
+        "{} of {} would move ({})",
         response.moved,
         format_count(response.shards.into(), "shard"),
         percent(response.moved_permille),
-        response.unavoidable,
     );
-    if response.copied > 0 {
+    if response.unavoidable > 0 {
         text.push_str(&format!(
-            "; data would be copied {}",
-            format_count(response.copied.into(), "time")
+            ", {} of them because their owner cannot keep them",
+            response.unavoidable
         ));
     }
     if response.unowned > 0 {
@@ -35,6 +34,13 @@ pub fn render_simulation(response: &SimulateShardsResponse, weights: &Weights, d
         " (simulated at revision {}, nothing was changed)\n",
         response.revision
     ));
+    // Without replicas, this is the number of moves again.
+    if response.copied > 0 && response.copied != response.moved {
+        text.push_str(&format!(
+            "peers would take on {} that they do not have yet, as owner or replica\n",
+            format_count(response.copied.into(), "shard")
+        ));
+    }
     if response.rounds > 0 {
         text.push_str(&format!(
             "it would take about {}, in {}; at most {}\n",
@@ -71,7 +77,13 @@ fn guardrail_line(guardrail: &Guardrail, display: DisplayOptions) -> String {
         measured,
         limit,
     };
-    table::item(word, paint, &format!(" {rule}: {}", figures.describe()), display)
+    // Otherwise this figure seems to contradict the share of all moves above it.
+    let scope = if rule == "moves_too_many" {
+        " (counts only avoidable moves)"
+    } else {
+        ""
+    };
+    table::item(word, paint, &format!(" {rule}: {}{scope}", figures.describe()), display)
 }
 
 /// Lays out the diff between two revisions.

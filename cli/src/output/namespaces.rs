@@ -74,11 +74,11 @@ fn rebalance(namespace: &Namespace) -> Vec<(&'static str, Text)> {
     };
     vec![
         ("rebalance", enabled),
-        ("trigger", own(rules.trigger, "%")),
-        ("band", own(rules.band, "%")),
+        ("threshold (trigger)", own(rules.trigger, "%")),
+        ("target range (band)", own(rules.band, "%")),
         ("plan moves", own(rules.plan_moves, "")),
         ("approvals", Text::new(&rules.approvals)),
-        ("shard rest", duration(rules.shard_rest.as_ref()).into()),
+        ("cooldown (shard rest)", duration(rules.shard_rest.as_ref()).into()),
         ("healthy copies min", own(rules.healthy_copies_min, "")),
         ("window (UTC)", Text::new(&rules.window)),
     ]

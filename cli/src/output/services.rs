@@ -2,7 +2,7 @@
 
 use proto::v1::{
     ListServicesResponse, Service,
-    service::{Sample, Traffic},
+    service::{Outage, Sample, Traffic},
 };
 
 use super::{
@@ -19,12 +19,37 @@ const TABLE_BAR_MINUTES: usize = 5;
 const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 
 fn health(service: &Service) -> Text {
-    Text::new(&service.health).styled(match service.health.as_str() {
+    let word = match service.health.as_str() {
+        "healthy" if service.served < 1.0 => brief_outage(service),
+        health => health,
+    };
+    Text::new(word).styled(match word {
         "healthy" => style::GREEN,
         "unhealthy" => style::RED,
         "stopped" => style::DIM,
         _ => style::YELLOW,
     })
+}
+
+/// Says why keys are unserved while the mesh still calls a service healthy, because the outage is too young for a finding.
+fn brief_outage(service: &Service) -> &'static str {
+    let peers = service.peers.unwrap_or_default();
+    if peers.suspect > 0 || peers.dead > 0 {
+        "interrupted"
+    } else if peers.alive == 0 && peers.starting == 0 {
+        "no peers"
+    } else if service.moving > 0 {
+        "moving"
+    } else if peers.starting > 0 || service.outages.iter().all(is_start) {
+        "starting"
+    } else {
+        "interrupted"
+    }
+}
+
+fn is_start(outage: &Outage) -> bool {
+    let cause = outage.serving.as_ref().map(|serving| serving.cause.as_str());
+    matches!(cause, Some("no_owner" | "starting"))
 }
 
 /// Formats a share. Rounding never yields `0%` or `100%`.
@@ -107,11 +132,19 @@ fn render_last_hour(samples: &[Sample], display: DisplayOptions) -> String {
     let Some(worst) = lowest(&served) else {
         return String::new();
     };
-    let mut rows = vec![vec![Text::new("served"), plot(served, 1.0), percent(worst).into()]];
+    let mut rows = vec![vec![
+        Text::new("served"),
+        plot(served, 1.0),
+        format!("lowest {}", percent(worst)).into(),
+    ]];
     for (name, value, format) in MEASURES {
         let values = by_minute(samples, display, |sample| value(sample.traffic.as_ref()?));
         if let Some(top) = values.into_iter().flatten().reduce(f64::max) {
-            rows.push(vec![Text::new(name), plot(values, top), format(top).into()]);
+            rows.push(vec![
+                Text::new(name),
+                plot(values, top),
+                format!("highest {}", format(top)).into(),
+            ]);
         }
     }
     format!("\n{}", table::rows(&["figure", "last hour", "extreme"], rows, display))
@@ -127,7 +160,7 @@ impl Show for Service {
             "service",
             "health",
             "served",
-            "peers",
+            "peers up",
             "req",
             "errors",
             "p99",
@@ -209,7 +242,7 @@ pub fn render_state(service: &Service, display: DisplayOptions) -> String {
                 fact.detail.into(),
             ]
         });
-        let header = ["cause", "state", "shards", "longest", "since", "detail"];
+        let header = ["cause", "state", "shards", "such as", "since", "detail"];
         out += &format!("\n{}", table::rows(&header, rows, display));
     }
     if !service.moves.is_empty() {

@@ -87,15 +87,19 @@ pub fn render(
     display: DisplayOptions,
 ) -> String {
     let has_notices = status.findings.iter().any(|found| found.severity == "notice");
-    let suffix = match (status.alarms.is_empty(), warnings.is_empty()) {
-        (false, _) => ", with alarms",
-        (true, false) => ", with warnings",
-        (true, true) if has_notices => ", with notices",
-        (true, true) => "",
+    let remarks = match (status.alarms.is_empty(), warnings.is_empty()) {
+        (false, _) => Some("alarms"),
+        (true, false) => Some("warnings"),
+        (true, true) => has_notices.then_some("notices"),
     };
     let problems = match summarize(status.findings.iter().filter(|found| found.severity != "notice")) {
         none if none.is_empty() => none,
         problems => format!(": {problems}"),
+    };
+    let suffix = match remarks {
+        None => String::new(),
+        Some(remarks) if problems.is_empty() => format!(", with {remarks}"),
+        Some(remarks) => format!("; see also the {remarks} below"),
     };
     let (colour, health) = match (unhealthy_reason(status), is_degraded(status)) {
         (Some(_), _) => (style::RED, format!("UNHEALTHY{problems}")),
@@ -232,41 +236,43 @@ fn summary(status: &Status, transport: &str, display: DisplayOptions) -> Vec<(&'
     lines
 }
 
-/// `18: 17 active, 1 draining; among them 18 suspect`
+/// Returns `18 (17 alive, 1 dead), of which 1 draining`. Health comes first, because a dead peer's status is `active`.
 fn peers(status: &Status) -> Text {
     let by_status = status.peers.unwrap_or_default();
-    let by_status = [
-        (by_status.active, "active"),
+    let withdrawn = [
         (by_status.cordoned, "cordoned"),
         (by_status.draining, "draining"),
         (by_status.drained, "drained"),
     ];
+    let total = sum(&withdrawn).saturating_add(by_status.active);
+
     let by_health = status.peers_by_health.unwrap_or_default();
     let dead = by_health.dead.saturating_sub(by_health.stopped);
-    let late = by_health.suspect.saturating_add(dead);
-    // If no peer sends heartbeats, the mesh does not use them and silence is normal.
-    let never_heard = match by_health.alive.max(by_health.stopped).max(late) {
-        0 => 0,
-        _ => by_health.unknown,
-    };
-    let silent = [
+    let health = [
+        (by_health.alive, "alive"),
         (by_health.suspect, "suspect"),
         (dead, "dead"),
         (by_health.stopped, "stopped"),
-        (never_heard, "never heard"),
+        (by_health.unknown, "without a heartbeat yet"),
     ];
-    let mut text = format_with_total(&by_status);
-    let silent = format_counts(&silent);
-    if !silent.is_empty() {
-        text = format!("{text}; among them {silent}");
+
+    let mut text = match sum(&health) {
+        0 => total.to_string(),
+        all if all == by_health.unknown => format!("{total} (none sends heartbeats)"),
+        _ => format!("{total} ({})", format_counts(&health)),
+    };
+    if sum(&withdrawn) > 0 {
+        text += &format!(", of which {}", format_counts(&withdrawn));
     }
-    match late {
-        0 => text.into(),
-        _ => Text::from(text).styled(style::YELLOW),
+
+    if by_health.suspect > 0 || dead > 0 {
+        Text::from(text).styled(style::YELLOW)
+    } else {
+        text.into()
     }
 }
 
-/// Returns `96: 95 active, 1 disabled; 40 owned by silent peers: mesh presence list`, or `None` for an older node.
+/// Returns `96 (95 active, 1 disabled); 4 unserved`, or `None` for an older node.
 fn shards(status: &Status) -> Option<Text> {
     let shards = status.shards?;
     let by_status = [
@@ -299,14 +305,16 @@ fn shards(status: &Status) -> Option<Text> {
     Some(if is_healthy { text } else { text.styled(style::YELLOW) })
 }
 
+fn sum(kinds: &[(u32, &str)]) -> u32 {
+    kinds.iter().fold(0, |total, (count, _)| total.saturating_add(*count))
+}
+
 /// Formats the total, followed by the count of each kind.
 fn format_with_total(kinds: &[(u32, &str)]) -> String {
-    let total = kinds
-        .iter()
-        .fold(0_u32, |total, (count, _)| total.saturating_add(*count));
+    let total = sum(kinds);
     match format_counts(kinds).as_str() {
         "" => total.to_string(),
-        kinds => format!("{total}: {kinds}"),
+        kinds => format!("{total} ({kinds})"),
     }
 }
 

@@ -86,8 +86,8 @@ async fn critical_finding_makes_status_exit_1_in_every_format() {
     assert!(ran.exit == 1 && ran.err.contains("runbook mass-silence"), "{}", ran.err);
     for said in [
         "mesh demo, cluster dev-1: UNHEALTHY: too many peers are silent\n",
-        " 18: 17 active, 1 draining; among them 18 suspect\n",
-        " 96: 95 active, 1 disabled; 40 owned by silent peers: mesh presence list\n",
+        " 18 (18 suspect), of which 1 draining\n",
+        " 96 (95 active, 1 disabled); 40 owned by silent peers: see `mesh presence list`\n",
         "MASS_SILENCE  -     -      18 of 18 peers are silent at once\n",
     ] {
         assert!(ran.out.contains(said), "{said}: {}", ran.out);

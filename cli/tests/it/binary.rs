@@ -112,10 +112,17 @@ async fn prompt_at_a_terminal_accepts_only_yes() {
             operation: "op1".into(),
             ..Peer::default()
         };
-        node.says("DrainPeer", [Reply::at(&peer, 9)]);
+        node.says("GetPeer", [Reply::ok(&peer)])
+            .says("DrainPeer", [Reply::at(&peer, 9)]);
         let (code, out) = on_terminal(&node, "peers drain p1", typed).await;
         assert_eq!(code, exit, "{typed:?}: {out}");
         assert!(out.contains("Drain peer p1?") && out.contains("[y/N]"), "{out}");
-        assert_eq!(node.asked().len(), usize::from(drained), "{typed:?}");
+        let methods = Vec::from_iter(node.asked().into_iter().map(|asked| asked.method));
+        let expected: &[&str] = if drained {
+            &["GetPeer", "DrainPeer"]
+        } else {
+            &["GetPeer"]
+        };
+        assert_eq!(methods, expected, "{typed:?}");
     }
 }

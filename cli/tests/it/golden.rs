@@ -255,6 +255,11 @@ async fn the_context_shows_origins_and_no_secret() {
     }
 }
 
+/// Returns the subcommands without clap's `help`, which repeats the whole tree.
+fn own_subcommands(command: &clap::Command) -> impl Iterator<Item = &clap::Command> {
+    command.get_subcommands().filter(|sub| sub.get_name() != "help")
+}
+
 /// A command's argument must not reuse the id of a global one, because clap would silently confuse them.
 #[test]
 fn no_argument_hides_a_global_one() {
@@ -273,7 +278,7 @@ fn no_argument_hides_a_global_one() {
                 command.get_name()
             );
         }
-        command.get_subcommands().for_each(|sub| walk(sub, globals));
+        own_subcommands(command).for_each(|sub| walk(sub, globals));
     }
     let mut command = meshkit_cli::command();
     command.build();
@@ -296,7 +301,7 @@ fn help() {
             format!("{path} {}", command.get_name())
         };
         out.push_str(&format!("==== {path} --help\n{}\n", command.clone().render_long_help()));
-        for sub in command.get_subcommands() {
+        for sub in own_subcommands(command) {
             walk(sub, &path, out);
         }
     }

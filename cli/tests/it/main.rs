@@ -13,6 +13,7 @@ mod elastic;
 mod fake;
 #[path = "../../../api/client/tests/it/fake_regions.rs"]
 mod fake_regions;
+mod first_use;
 mod flows;
 mod golden;
 mod input;

@@ -23,7 +23,9 @@ fn command_rows(command: &Command, parent: &str, change_flags: &[&Arg]) -> Strin
         let verbs = command.get_subcommands().filter(|verb| !verb.is_hide_set());
         return verbs.map(|verb| command_rows(verb, &path, change_flags)).collect();
     }
-    let visible = command.get_arguments().filter(|argument| !argument.is_hide_set());
+    let visible = command
+        .get_arguments()
+        .filter(|argument| !argument.is_hide_set() && !argument.is_global_set());
     let mut names: Vec<_> = visible.map(name).collect();
     let shared: Vec<_> = change_flags.iter().copied().map(name).collect();
     if shared.iter().all(|flag| names.contains(flag)) {
@@ -80,7 +82,7 @@ fn flags_under<'a>(command: &'a Command, heading: Option<&str>) -> Vec<&'a Arg> 
 
 #[test]
 fn commands_page_is_up_to_date() {
-    // The tree is not built, so no subcommand has the global flags yet.
+    // The tree is not built, so only the agent and the proxy have the global flags yet.
     let mesh = meshkit_cli::command();
     let find = |name: &str| mesh.find_subcommand(name).unwrap();
     let change_flags = flags_under(find("peers").find_subcommand("drain").unwrap(), Some("Change"));
@@ -92,7 +94,8 @@ fn commands_page_is_up_to_date() {
     page += &flag_table("## Flags of every command", &Vec::from_iter(mesh.get_arguments()));
     page += &flag_table("## Change flags", &change_flags);
     let mut headings = Vec::new();
-    for heading in find("agent").get_arguments().map(Arg::get_help_heading) {
+    let own_flags = find("agent").get_arguments().filter(|flag| !flag.is_global_set());
+    for heading in own_flags.map(Arg::get_help_heading) {
         if !headings.contains(&heading) {
             headings.push(heading);
             let title = heading.map_or("## Agent flags".to_owned(), |heading| format!("### {heading}"));

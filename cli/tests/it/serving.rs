@@ -137,6 +137,35 @@ async fn outage_shows_in_services_status_and_locate() {
 }
 
 #[tokio::test]
+async fn service_with_unserved_keys_is_not_shown_as_healthy() {
+    for (alive, starting, dead, moving, word) in [
+        (0, 0, 0, 0, "no peers"),
+        (0, 3, 0, 0, "starting"),
+        (3, 0, 0, 1, "moving"),
+        (2, 0, 1, 0, "interrupted"),
+    ] {
+        let service = Service {
+            health: "healthy".into(),
+            peers: Some(Peers {
+                alive,
+                starting,
+                dead,
+                ..Peers::default()
+            }),
+            moving,
+            ..orders()
+        };
+        let node = Fake::default();
+        node.says("GetService", [Reply::ok(&service)]);
+
+        let table = mesh(&node, "services get orders").await.out;
+        assert!(table.contains(&format!("health:      {word}\n")), "{table}");
+        let json = mesh(&node, "services get orders --json").await.out;
+        assert!(json.contains(r#""health": "healthy""#), "{json}");
+    }
+}
+
+#[tokio::test]
 async fn status_of_a_service_blames_it_only_for_its_own_findings() {
     for (service, subject) in [("orders", "service orders"), ("", "the mesh")] {
         let mut status = Status {

@@ -742,7 +742,7 @@ async fn distribution_is_shown_even_if_peers_cannot_be_listed() {
         for line in ["namespaces get orders", "shards list --summary"] {
             let ran = mesh(&lists(list.clone()), line).await;
             assert_eq!((ran.exit, ran.err.as_str()), (0, ""), "{line}");
-            let said = "the number owned by silent peers is unknown: mesh presence list\n";
+            let said = "the number owned by silent peers is unknown: see `mesh presence list`\n";
             assert!(ran.out.contains(said), "{line}: {}", ran.out);
             assert!(ran.out.contains("OF MEAN"), "{line}: {}", ran.out);
         }

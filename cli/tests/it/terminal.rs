@@ -128,7 +128,7 @@ const COMMANDS: [PromptingCommand; 13] = [
     PromptingCommand {
         file: "peers/drain.rs",
         line: "peers drain edge-1",
-        question: "Drain peer edge-1? Everything that it holds is moved to other peers.",
+        question: "Drain peer edge-1? Its shards move to other peers.",
         method: "DrainPeer",
         looks: 0,
     },
@@ -274,6 +274,28 @@ async fn prompting_commands_act_only_after_confirmation() {
                 assert!(asked.message::<DrainPeersRequest>().dry_run);
             }
         }
+    }
+}
+
+#[tokio::test]
+async fn no_question_is_asked_about_a_record_that_does_not_exist() {
+    for (line, lookup) in [
+        ("peers drain edge-9", "GetPeer"),
+        ("peers deregister edge-9", "GetPeer"),
+        ("namespaces delete carts", "GetNamespace"),
+        ("shards disable carts/3", "GetShard"),
+    ] {
+        let problem = proto::v1::Problem {
+            code: "not_found".into(),
+            detail: "it does not exist".into(),
+            ..Default::default()
+        };
+        let node = node();
+        node.says(lookup, [Reply::Problem(tonic::Code::NotFound, problem)]);
+
+        let (exit, seen) = on_terminal(&node, line, "y\n").await;
+        assert_eq!((exit, node.asked().len()), (1, 1), "{line}: {seen}");
+        assert!(seen.starts_with("error: it does not exist"), "{line}: {seen}");
     }
 }
 

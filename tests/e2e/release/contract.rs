@@ -237,7 +237,11 @@ fn flags(help: &str) -> BTreeSet<String> {
             command = header.trim_end_matches(" --help");
             lines.insert(command.to_owned());
         } else if line.starts_with('-') && (2..=6).contains(&indent) {
-            flag = line;
+            // A flag may gain a short form, but not lose one.
+            lines.insert(format!("{command} {line}"));
+            flag = line
+                .split_once(", --")
+                .map_or(line, |(short, _)| &line[short.len() + 2..]);
             lines.insert(format!("{command} {flag}"));
         } else if let Some((choice, _)) = line.strip_prefix("- ").and_then(|line| line.split_once(':')) {
             lines.insert(format!("{command} {flag}: {choice}"));

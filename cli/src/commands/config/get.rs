@@ -2,7 +2,7 @@
 
 use proto::v1::GetConfigRequest;
 
-use crate::{app::App, failure::Failure, listing, output::sanitize};
+use crate::{app::App, failure::Failure, listing, misspelt_setting, output::sanitize};
 
 /// Arguments of `mesh config get`.
 #[derive(Debug, clap::Args)]
@@ -18,7 +18,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         Failure::new(
             "not_found",
             format!("there is no setting `{}`", sanitize(&args.name)),
-            "see `mesh config list`",
+            misspelt_setting::advice(&config, &args.name),
         )
     })?;
     listing::show_record(app, setting)

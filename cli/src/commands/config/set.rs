@@ -5,14 +5,15 @@ use std::{
     path::{Path, PathBuf},
 };
 
+use api_client::{Answer, Client, Error};
 use prost_types::{Value, value::Kind};
-use proto::v1::{GetConfigRequest, PatchConfigRequest};
+use proto::v1::{Config, GetConfigRequest, PatchConfigRequest};
 
 use crate::{
     app::App,
     document,
     failure::Failure,
-    history_loss, labels,
+    history_loss, labels, misspelt_setting,
     mutation::{self, MutationArgs, ResultVerb},
 };
 
@@ -51,12 +52,31 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     };
     history_loss::confirm(app, &args.mutation, client.patch_config(dry_run_request)).await?;
     let read_current = || client.get_config(GetConfigRequest {});
-    let call = || client.patch_config(request.clone());
+    let call = || patch(&client, &request);
     let response = mutation::run(app, &args.mutation, ResultVerb::Changed("set"), read_current, call).await?;
     super::print_values(app, &response.message, |setting| {
         request.settings.contains_key(&setting.name)
     })?;
     history_loss::print(app, &args.mutation, response.message.history_loss.as_ref())
+}
+
+async fn patch(client: &Client, request: &PatchConfigRequest) -> Result<Answer<Config>, Error> {
+    match client.patch_config(request.clone()).await {
+        Err(error) if error.detail().contains("there is no setting") => Err(suggest(client, request, error).await),
+        result => result,
+    }
+}
+
+/// Adds advice to the mesh's refusal of an unknown setting.
+async fn suggest(client: &Client, request: &PatchConfigRequest, error: Error) -> Error {
+    let mut names = request.settings.keys();
+    let Some(refused) = names.find(|name| error.detail().contains(&format!("`{name}`"))) else {
+        return error;
+    };
+    match client.get_config(GetConfigRequest {}).await {
+        Ok(config) => error.with_hint(&misspelt_setting::advice(&config.message, refused)),
+        Err(_) => error,
+    }
 }
 
 fn pair(text: &str) -> Result<(String, String), String> {

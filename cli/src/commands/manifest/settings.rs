@@ -10,6 +10,7 @@ use super::{
 };
 use crate::{
     failure::Failure,
+    misspelt_setting,
     output::config::{format_default, format_setting},
 };
 
@@ -60,7 +61,10 @@ pub(super) fn plan(
             Some(_) => drop(after.insert(name.clone(), entry.value.clone())),
             None => mistakes.add(
                 entry.place(),
-                format!("there is no setting `{name}`: see `mesh config list`"),
+                format!(
+                    "there is no setting `{name}`: {}",
+                    misspelt_setting::advice(config, name)
+                ),
             ),
         }
     }

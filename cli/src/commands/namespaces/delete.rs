@@ -33,6 +33,8 @@ pub async fn run(app: &mut App<'_>, mut args: Args) -> Result<(), Failure> {
     let client = app.client()?;
     // `--force` needs `--confirm`, which the mesh checks, so no prompt is needed.
     let confirmed = args.mutation.yes || args.mutation.dry_run || args.force;
+    let lookup = client.get_namespace(GetNamespaceRequest { id: args.id.clone() });
+    prompt::require_record(app, confirmed, lookup).await?;
     prompt::confirm(app, confirmed, &question(&args.id)).await?;
     let mut request = DeleteNamespaceRequest {
         id: args.id.clone(),

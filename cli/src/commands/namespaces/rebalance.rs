@@ -9,15 +9,15 @@ use crate::{failure::Failure, values};
 
 /// The namespace's rules for the rebalancer. The mesh checks their ranges.
 #[derive(Debug, Default, Clone, PartialEq, Eq, clap::Args)]
-#[command(next_help_heading = "Rebalancer (if the mesh's setting moves fewer shards, that setting holds)")]
+#[command(next_help_heading = "Rebalancer (if the mesh's setting moves fewer shards, that setting applies)")]
 pub struct RebalanceArgs {
     /// Allow plans to move its shards; drains and repairs always can [default: on]
     #[arg(long, value_name = "SWITCH", value_parser = PossibleValuesParser::new(["on", "off"]).map(|word| word == "on"))]
     rebalance: Option<bool>,
-    /// Deviation from its fair share at which a peer is relieved, 5% to 100%, or `mesh` [default: mesh]
+    /// The threshold: shards move once a peer's load is this far from its fair share, 5% to 100%, or `mesh` [default: mesh]
     #[arg(long, value_name = "PERCENT", value_parser = percent)]
     trigger: Option<Override>,
-    /// Deviation from its fair share within which a peer counts as balanced, 2% to 50%, or `mesh` [default: mesh]
+    /// The target range: a peer is balanced while its load is this close to its fair share, 2% to 50%, or `mesh` [default: mesh]
     #[arg(long, value_name = "PERCENT", value_parser = percent)]
     band: Option<Override>,
     /// Maximum number of its shards that one plan moves, 1 to 5000, or `mesh` [default: mesh]

@@ -25,7 +25,7 @@ pub struct Args {
     /// The preferred region for owners; '' for none
     #[arg(long, value_name = "REGION")]
     region: Option<String>,
-    /// Only peers whose labels match hold its shards; '' for all peers
+    /// Only peers whose labels match get its shards; '' for all peers
     #[arg(short = 'l', long, value_name = "SELECTOR")]
     selector: Option<String>,
     /// Number of replicas per shard in addition to the owner, 0 to 6

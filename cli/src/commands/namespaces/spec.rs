@@ -15,7 +15,7 @@ pub struct SpecArgs {
     /// split and merge with their load; it needs --service]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=65_536))]
     shards: Option<u32>,
-    /// Only processes that join this service hold its shards. This cannot be changed later
+    /// Only processes that join this service get its shards. This cannot be changed later
     #[arg(long, value_name = "NAME", value_parser = values::id)]
     service: Option<String>,
     /// In an elastic namespace: the most peers that serve a hot shard's reads besides its owner, 0 to 16 [default: 0]
@@ -38,7 +38,7 @@ pub struct SpecArgs {
     /// With --strategy locality: the preferred region for owners
     #[arg(long, value_name = "REGION", default_value = "", hide_default_value = true)]
     region: String,
-    /// Only peers whose labels match hold its shards: zone=a,tier!=test,gpu,!legacy,region in (eu,us),team="web,db"
+    /// Only peers whose labels match get its shards: zone=a,tier!=test,gpu,!legacy,region in (eu,us),team="web,db"
     #[arg(
         short = 'l',
         long,

@@ -1,6 +1,6 @@
 //! `mesh peers deregister`
 
-use proto::v1::DeregisterPeerRequest;
+use proto::v1::{DeregisterPeerRequest, GetPeerRequest};
 
 use crate::{
     app::App,
@@ -22,7 +22,10 @@ pub struct Args {
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let client = app.client()?;
     let question = format!("Deregister peer {}? Its record is removed.", sanitize(&args.id));
-    prompt::confirm(app, args.mutation.yes || args.mutation.dry_run, &question).await?;
+    let confirmed = args.mutation.yes || args.mutation.dry_run;
+    let lookup = client.get_peer(GetPeerRequest { id: args.id.clone() });
+    prompt::require_record(app, confirmed, lookup).await?;
+    prompt::confirm(app, confirmed, &question).await?;
     let mut request = DeregisterPeerRequest {
         id: args.id.clone(),
         ..DeregisterPeerRequest::default()

@@ -79,12 +79,11 @@ async fn drain_one(
     mut wait: WaitArgs,
     args: &MutationArgs,
 ) -> Result<(), Failure> {
-    let question = format!(
-        "Drain peer {}? Everything that it holds is moved to other peers.",
-        sanitize(id)
-    );
+    let question = format!("Drain peer {}? Its shards move to other peers.", sanitize(id));
     // `--force` needs `--confirm`, which the mesh checks, so no prompt is needed.
     let confirmed = args.yes || args.dry_run || options.force;
+    let lookup = client.get_peer(GetPeerRequest { id: id.to_owned() });
+    prompt::require_record(app, confirmed, lookup).await?;
     prompt::confirm(app, confirmed, &question).await?;
     let mut request = DrainPeerRequest {
         id: id.to_owned(),

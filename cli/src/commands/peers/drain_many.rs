@@ -79,7 +79,7 @@ async fn confirm_selection(app: &mut App<'_>, client: &Client, request: &mut Dra
         app.streams.eprint(&format!("  {}", sanitize(&names.join(" "))));
     }
     let question = format!(
-        "Drain {}, at most {at_once} at a time? Everything that they hold is moved to other peers.",
+        "Drain {}, at most {at_once} at a time? Their shards move to other peers.",
         format_peer_count(peers.len())
     );
     prompt::confirm(app, false, &question).await?;

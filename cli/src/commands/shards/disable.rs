@@ -13,6 +13,12 @@ use crate::{
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let selection = args.selector.selection()?;
     let confirmed = args.mutation.yes || args.mutation.dry_run;
+    if let Selection::One(id) = &selection
+        && app.streams.can_prompt
+    {
+        let client = app.client()?;
+        prompt::require_record(app, confirmed, client.get_shard(id.get_request())).await?;
+    }
     let question = build_prompt(app, &selection, !confirmed).await?;
     prompt::confirm(app, confirmed, &question).await?;
     let transition = Transition {

@@ -8,7 +8,7 @@ use crate::{app::App, failure::Failure, listing, values};
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// The namespace's id
-    #[arg(value_parser = values::id)]
+    #[arg(value_name = "NAMESPACE", value_parser = values::id)]
     namespace: String,
     /// The key, as text
     #[arg(value_name = "KEY")]

@@ -23,7 +23,7 @@ use crate::{app::App, failure::Failure, values};
 /// Subcommands of `mesh shards rebalance`.
 #[derive(Debug, Subcommand)]
 pub enum Verb {
-    /// Show the rebalancer's state, and the peers outside their band
+    /// Show the rebalancer's state, and the peers whose load is outside the target range
     Status,
     /// Show why shards move or stay, for the mesh or for one peer
     Explain(explain::Args),

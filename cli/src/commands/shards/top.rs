@@ -34,7 +34,7 @@ const ERASE_BELOW: &str = "\x1b[J";
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Only this namespace and its peers [default: all]
-    #[arg(value_parser = values::id)]
+    #[arg(value_name = "NAMESPACE", value_parser = values::id)]
     namespace: Option<String>,
     /// Show at most this many shards and peers [default: as many as fit the terminal, else 20]
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..=i64::from(PAGE_MAX)))]

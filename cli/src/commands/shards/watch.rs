@@ -26,7 +26,7 @@ pub struct Args {
     /// Only shards with this status: active, moving, paused or disabled
     #[arg(long, value_name = "STATUS", value_parser = super::list::status)]
     status: Option<Status>,
-    /// Only shards that this peer owns, holds a replica of, reads, or is about to own, as in the peer's own watch
+    /// Only shards that this peer owns, has a replica of, reads, or is about to own, as in the peer's own watch
     #[arg(long, value_name = "PEER", value_parser = values::id)]
     peer: Option<String>,
     /// Start with the current state

@@ -21,7 +21,7 @@ fn state(state: &str) -> Text {
     })
 }
 
-/// Returns the controller's state, the progress of its `plan`, the peers outside their band, and the guardrails.
+/// Returns the controller's state, the progress of its `plan`, the peers outside the target range, and the guardrails.
 pub fn status(rebalancer: &Rebalancer, plan: Option<&RebalancePlan>, display: DisplayOptions) -> String {
     let plan = match plan {
         Some(plan) => format!("{} {}", plan.id, progress::summary(plan, display)),
@@ -32,9 +32,9 @@ pub fn status(rebalancer: &Rebalancer, plan: Option<&RebalancePlan>, display: Di
         ("since", format_time(rebalancer.since.as_ref(), display).into()),
         ("plan", plan.into()),
         ("mode", Text::new(&rebalancer.mode)),
-        ("newcomers", Text::new(&rebalancer.newcomers)),
+        ("moves to new peers", Text::new(&rebalancer.newcomers)),
         (
-            "outside the band",
+            "outside target range",
             format_count(rebalancer.outside_count.into(), "peer").into(),
         ),
     ];
@@ -70,7 +70,11 @@ fn outliers(rebalancer: &Rebalancer, display: DisplayOptions) -> String {
             yes_or_no(outlier.newcomer),
         ]
     });
-    let table = table::rows(&["peer", "of share", "since", "due", "newcomer"], rows, display);
+    let table = table::rows(
+        &["peer", "of share", "since", "long enough to act", "new peer"],
+        rows,
+        display,
+    );
     match (rebalancer.outside_count as usize).saturating_sub(outliers.len()) {
         0 => table,
         more if hidden > 0 => format!("{table}and {more} more: -o wide shows {hidden} of them\n"),
@@ -88,8 +92,14 @@ pub fn explanation(explanation: &RebalancerExplanation, display: DisplayOptions)
         ("state", state(&explanation.state)),
         ("plan", Text::new(&explanation.plan)),
         ("a plan made now", format_count(explanation.moves.into(), "move").into()),
-        ("band", format!("{}%", explanation.band_percent).into()),
-        ("trigger", format!("{}%", explanation.trigger_percent).into()),
+        (
+            "target range (band)",
+            format!("within {}% of the fair share", explanation.band_percent).into(),
+        ),
+        (
+            "threshold (trigger)",
+            format!("{}% from the fair share", explanation.trigger_percent).into(),
+        ),
         ("scorers", scorers.collect::<Vec<_>>().join(", ").into()),
     ];
     join_sections([

@@ -102,7 +102,7 @@ fn controller_lines(
     changes.iter().map(|change| line(at, change, display)).collect()
 }
 
-/// Describes a change of the controller's record: its state, the peers outside their band, and guardrail hits.
+/// Describes a change of the controller's record: its state, the peers outside the target range, and guardrail hits.
 pub fn controller_changes(before: Option<&Rebalancer>, after: &Rebalancer, display: DisplayOptions) -> Vec<String> {
     let mut changes = match before {
         None => vec![format!("state {}", after.state)],
@@ -132,10 +132,10 @@ pub fn controller_changes(before: Option<&Rebalancer>, after: &Rebalancer, displ
 
 fn outliers(rebalancer: &Rebalancer, listed_max: usize) -> String {
     if rebalancer.outside_count == 0 {
-        return "no peer is outside the band".to_owned();
+        return "no peer is outside the target range".to_owned();
     }
     let peers = rebalancer.outside.iter().take(listed_max).map(|outlier| {
-        let due = if outlier.due { " (due)" } else { "" };
+        let due = if outlier.due { " (long enough to act)" } else { "" };
         format!("{} {}%{due}", outlier.peer, outlier.percent)
     });
     let mut peers: Vec<String> = peers.collect();
@@ -143,5 +143,5 @@ fn outliers(rebalancer: &Rebalancer, listed_max: usize) -> String {
         peers.push(format!("and {more} more"));
     }
     let count = format_count(rebalancer.outside_count.into(), "peer");
-    format!("{count} outside the band: {}", peers.join(", "))
+    format!("{count} outside the target range: {}", peers.join(", "))
 }

@@ -79,7 +79,7 @@ pub fn summary(plan: &RebalancePlan, display: DisplayOptions) -> String {
         State::Completed if plan.moves.is_empty() && !plan.not_moved.is_empty() => {
             let rules: BTreeSet<&str> = plan.not_moved.iter().map(|hit| hit.rule.as_str()).collect();
             format!(
-                "{state} without a move; peers stay outside their band because of: {}",
+                "{state} without a move; peers stay outside the target range because of: {}",
                 Vec::from_iter(rules).join(", ")
             )
         }

@@ -257,7 +257,7 @@ async fn plan_that_guardrails_leave_empty_names_them_in_its_last_line() {
     };
     let text = transcript(&creating(&blocked), "plan --yes --wait").await;
     assert!(
-        text.ends_with("peers stay outside their band because of: shard_rest\n"),
+        text.ends_with("peers stay outside the target range because of: shard_rest\n"),
         "{text}"
     );
 }
