@@ -1,4 +1,4 @@
-"""The headers of a request between two peers. docs/services/routing.md describes both versions of this hop."""
+"""The headers of a request between two peers. docs/reference/agent-rules.md describes both versions of this hop."""
 
 import re
 from collections.abc import Iterable
