@@ -3,10 +3,10 @@
 
 Run it once for each release, after scripts/released.sh, which builds that release's programs. They write everything here: a
 mesh is created, every command is applied once and refused once, and the resulting files are kept. A second mesh has two
-regions and a witness, and a third has running peers. Tests only read the files.
+regions and a witness, a third has running peers, and a fourth has had outages. Tests only read the files.
 This script refuses to replace an existing folder.
 
-  scripts/fixtures.py            takes about five minutes; needs Python 3.10, cargo, git and openssl
+  scripts/fixtures.py            takes about ten minutes; needs Python 3.10, cargo, git and openssl
 """
 
 import contextlib
@@ -27,6 +27,7 @@ sys.dont_write_bytecode = True
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent / "fixtures"))
 
 import fleet
+import outages
 import regions
 import services
 from driver import (CLUSTER, PROGRAMS, ROOT, TARGET, UNFLUSHED, Caller, Node, credentials, directory, mesh, packed, run, say, until)
@@ -43,7 +44,7 @@ peers.cordon peers.deregister peers.drain peers.drain_forced peers.drain_many pe
 peers.uncordon peers.undrain sessions.begin sessions.end sessions.revoke shards.acknowledge shards.begin_moves shards.cancel_move shards.disable
 shards.enable shards.move shards.pause shards.place_copies shards.resume upgrade.finalize
 peers.join peers.leave rebalance.advance rebalance.approve rebalance.cancel rebalance.plan rebalance.reject rebalance.rollback
-credentials.revoke revocations.lift
+credentials.revoke revocations.lift serving.observe
 """.split()
 
 
@@ -384,6 +385,7 @@ def main():
             make(home, made, sources, programs, one)
             regions.make(pathlib.Path(folder) / "regions", made)
             fleet.make(pathlib.Path(folder) / "fleet", made, sources, programs)
+            outages.make(pathlib.Path(folder) / "outages", made, sources)
         finally:
             if one.process and one.process.poll() is None:
                 one.process.kill()
@@ -421,6 +423,7 @@ transport = "auto"
     settled(call)
     packed(made, "positions.json", json.dumps(answers(call, cursors, tokens), indent=1, ensure_ascii=False))
     packed(made, "lists.json", services.lists(home))
+    packed(made, "manifest.yaml", mesh(home, "export"))
     contract(made, home, sources)
     mesh(home, "backup", "save", home / "killed.backup")
     mesh(home, "audit", "export", home / "trail.jsonl")

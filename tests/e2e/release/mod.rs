@@ -46,8 +46,13 @@ pub const THIRD: Release = Release {
     level: 4,
 };
 
+pub const FOURTH: Release = Release {
+    version: "0.4.0",
+    level: 5,
+};
+
 /// The release whose programs `scripts/released.sh` builds.
-pub const LATEST: Release = THIRD;
+pub const LATEST: Release = FOURTH;
 
 /// Defines one test per release for each of these functions, which take a [`Release`].
 /// `from SECOND:` leaves out the earlier releases.
@@ -62,6 +67,10 @@ macro_rules! for_each_release {
     };
     (@THIRD $($test:tt)*) => {
         $crate::release::for_each_release!(@one release_0_3_0 THIRD $($test)*);
+        $crate::release::for_each_release!(@FOURTH $($test)*);
+    };
+    (@FOURTH $($test:tt)*) => {
+        $crate::release::for_each_release!(@one release_0_4_0 FOURTH $($test)*);
     };
     (@one $name:ident $release:ident $(#[$attribute:meta])* $test:ident) => {
         #[test]
@@ -172,6 +181,22 @@ pub fn lists_are_kept(lists: &Value, run: impl Fn(&str) -> Output) {
         let found = run(&format!("{line} -o json")).ok().unwrap().json().unwrap();
         assert!(wanted[0].is_object(), "{line}: {wanted}");
         assert!(includes(&found["items"], wanted), "{line}: {found}\nnot {wanted}");
+    }
+}
+
+/// Asserts that a manifest which the release exported still describes its mesh: there is nothing to apply, and today's
+/// export has the same values. `folder` is the working folder of `run`.
+pub fn manifest_changes_nothing(manifest: &str, folder: &Path, run: impl Fn(&str) -> Output) {
+    fs::write(folder.join("released.yaml"), manifest).unwrap();
+    run("diff -f released.yaml --prune").ok().unwrap();
+    let applied = run("apply -f released.yaml --prune -o json").ok().unwrap();
+    assert_eq!(applied.json().unwrap()["items"], Value::Array(Vec::new()));
+
+    let exported = run("export").ok().unwrap().stdout;
+    let mut today = exported.lines();
+    assert!(manifest.lines().count() > 10, "{manifest}");
+    for line in manifest.lines() {
+        assert!(today.any(|found| found == line), "`{line}` is missing:\n{exported}");
     }
 }
 

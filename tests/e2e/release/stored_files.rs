@@ -4,6 +4,7 @@
 
 mod fixed_addresses;
 mod fleet;
+mod outages;
 mod regions;
 
 use std::{
@@ -34,7 +35,8 @@ use statemachine::{
 };
 
 use super::{
-    FIRST, LATEST, RELEASED_MESH_ID, Release, SECOND, for_each_release, history, includes, lists_are_kept, signed,
+    FIRST, LATEST, RELEASED_MESH_ID, Release, SECOND, for_each_release, history, includes, lists_are_kept,
+    manifest_changes_nothing, signed,
 };
 
 const CLUSTER: &str = "main";
@@ -49,6 +51,7 @@ for_each_release!(
 );
 
 for_each_release!(from SECOND: plans_policies_joined_peers_and_revocations_are_kept);
+for_each_release!(from FOURTH: an_exported_manifest_applies_without_a_change);
 
 /// Opens the released one-node mesh with the data of `state`, on free ports. Does not start the node.
 fn released(release: Release, state: &str) -> Mesh {
@@ -284,6 +287,16 @@ fn plans_policies_joined_peers_and_revocations_are_kept(release: Release) {
     start(&mut mesh);
     lists_are_kept(&lists, |line| mesh.mesh(line.split(' ')));
     verify_audit(&mesh);
+    mesh.stop().unwrap();
+}
+
+fn an_exported_manifest_applies_without_a_change(release: Release) {
+    let mut mesh = released(release, "killed");
+    start(&mut mesh);
+    let manifest = release.text("manifest.yaml");
+    manifest_changes_nothing(&manifest, mesh.scratch(), |line| mesh.mesh(line.split(' ')));
+    mesh.mesh(["upgrade", "finalize", "--yes"]).ok().unwrap();
+    manifest_changes_nothing(&manifest, mesh.scratch(), |line| mesh.mesh(line.split(' ')));
     mesh.stop().unwrap();
 }
 

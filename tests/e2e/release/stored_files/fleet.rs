@@ -1,6 +1,11 @@
 //! Today's programs continue a release's mesh that was killed while its peers ran (`scripts/fixtures/fleet.py`).
 
-use std::{fs, os::unix::fs::MetadataExt as _, process::Command};
+use std::{
+    fs,
+    os::unix::fs::{MetadataExt as _, OpenOptionsExt as _},
+    path::Path,
+    process::Command,
+};
 
 use api_client::{
     Client, Context,
@@ -11,7 +16,7 @@ use harness::api::clients::wait;
 use serde_json::{Value, json};
 
 use super::fixed_addresses::Folder;
-use crate::release::{Release, for_each_release, history, lists_are_kept};
+use crate::release::{FOURTH, Release, for_each_release, history, lists_are_kept, manifest_changes_nothing};
 
 /// The flags for a read of the read-only node's own state.
 const AT_READ_ONLY: &str = "--consistency local --endpoints https://127.77.1.2:17401";
@@ -35,9 +40,12 @@ fn ranges_readers_read_only_node_login_keys_and_proofs_are_kept(release: Release
     assert_eq!(before.iter().find(|(key, row)| today.get(*key) != Some(row)), None);
     let refused = folder.run("members promote 2 --yes");
     assert!(refused.stderr.contains("node_read_only"), "{refused:?}");
+    if release.level >= FOURTH.level {
+        manifest_changes_nothing(&release.text("fleet.yaml"), &folder.path("."), |line| folder.run(line));
+    }
 
     login_works_without_its_provider(&folder);
-    sentinel_reports_the_proofs(&folder);
+    sentinel_reports_the_proofs(&folder, release);
     folder.succeeds("upgrade finalize --yes");
     folder.run("audit verify").ok().unwrap();
 }
@@ -88,31 +96,49 @@ fn login_works_without_its_provider(folder: &Folder) {
 }
 
 /// The agent wrote the proof of `jobs-1`, and the Python package wrote the others.
-fn sentinel_reports_the_proofs(folder: &Folder) {
-    let boot_id = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap();
-    for file in fs::read_dir(folder.path("proofs")).unwrap().map(Result::unwrap) {
-        // A proof is valid only in the place and the boot that it names.
-        let mut proof: Value = serde_json::from_slice(&fs::read(file.path()).unwrap()).unwrap();
-        let place = file.metadata().unwrap();
-        for (field, value) in [
-            ("boot_id", json!(boot_id.trim())),
-            ("device", json!(place.dev())),
-            ("inode", json!(place.ino())),
-            ("ca", json!(folder.path("ca.crt"))),
-        ] {
-            *proof.get_mut(field).unwrap() = value;
-        }
-        fs::write(file.path(), proof.to_string()).unwrap();
+fn sentinel_reports_the_proofs(folder: &Folder, release: Release) {
+    let files = fs::read_dir(folder.path("proofs")).unwrap();
+    let paths = files.map(|file| file.unwrap().path());
+    let proofs = Vec::from_iter(paths.map(|path| (fs::read_to_string(&path).unwrap(), path)));
+    for (text, path) in &proofs {
+        install_proof(folder, path, text);
     }
-    let reported = folder.run("sentinel proofs --until-idle").ok().unwrap();
+    let mut reported = folder.run("sentinel proofs --until-idle").ok().unwrap();
+
+    // Since 0.4.0, an agent's proof ends with `#` while its command may run. The mark becomes a space after that.
+    if release.level >= FOURTH.level {
+        assert!(!has_exited(folder, "jobs-1"), "{reported:?}");
+        let (text, path) = proofs.iter().find(|(text, _)| text.ends_with('#')).unwrap();
+        install_proof(folder, path, &text.replace('#', " "));
+        reported = folder.run("sentinel proofs --until-idle").ok().unwrap();
+    }
+
     for peer in ["jobs-1", "pages-1", "pages-2", "pages-3"] {
-        let trail = folder
-            .run(&format!("audit list --target peer/{peer} -o json"))
-            .ok()
-            .unwrap();
-        assert!(
-            trail.stdout.contains("its process has exited"),
-            "{reported:?}\n{trail:?}"
-        );
+        assert!(has_exited(folder, peer), "{peer}: {reported:?}");
     }
+}
+
+/// A proof is valid only in the place and the boot that it names, so this writes it with those of the test.
+fn install_proof(folder: &Folder, path: &Path, text: &str) {
+    let (object, marks) = text.split_at(text.rfind('}').unwrap() + 1);
+    let mut proof: Value = serde_json::from_str(object).unwrap();
+    let mut options = fs::File::options();
+    let file = options.create(true).append(true).mode(0o600).open(path).unwrap();
+    let place = file.metadata().unwrap();
+    let boot_id = fs::read_to_string("/proc/sys/kernel/random/boot_id").unwrap();
+
+    for (field, value) in [
+        ("boot_id", json!(boot_id.trim())),
+        ("device", json!(place.dev())),
+        ("inode", json!(place.ino())),
+        ("ca", json!(folder.path("ca.crt"))),
+    ] {
+        *proof.get_mut(field).unwrap() = value;
+    }
+    fs::write(path, format!("{proof}{marks}")).unwrap();
+}
+
+fn has_exited(folder: &Folder, peer: &str) -> bool {
+    let trail = folder.run(&format!("audit list --target peer/{peer} -o json"));
+    trail.ok().unwrap().stdout.contains("its process has exited")
 }

@@ -2,10 +2,11 @@
 //!
 //! West is active after an emergency failover, and east holds a tail. The context names only east.
 
+use harness::{SOON, wait_until};
 use serde_json::Value;
 
 use super::fixed_addresses::Folder;
-use crate::release::{Release, for_each_release, lists_are_kept};
+use crate::release::{FOURTH, Release, for_each_release, lists_are_kept, manifest_changes_nothing};
 
 for_each_release!(from SECOND: regions_witness_tail_and_routing_file_are_opened_and_fail_over_again);
 
@@ -26,6 +27,10 @@ fn regions_witness_tail_and_routing_file_are_opened_and_fail_over_again(release:
     let _east = folder.spawn("--config east/node.toml");
     folder.succeeds("clusters promote east --dry-run");
     lists_are_kept(&released["lists"], run);
+    if release.level >= FOURTH.level {
+        automatic_failover_is_armed_as_before(&folder);
+        manifest_changes_nothing(&release.text("regions.yaml"), &folder.path("."), run);
+    }
     run("peers get cut-1").expect_code(1).unwrap();
     run("replication tail --import tail.jsonl --reason lost --yes")
         .ok()
@@ -40,4 +45,13 @@ fn regions_witness_tail_and_routing_file_are_opened_and_fail_over_again(release:
     assert_eq!(status()["active"], "east");
     run("peers cordon cut-2 --reason today").ok().unwrap();
     run("audit verify").ok().unwrap();
+}
+
+/// The release's mesh has failed over by itself once, which turned the setting off. Its operator then set it again.
+fn automatic_failover_is_armed_as_before(folder: &Folder) {
+    let json = |line: &str| folder.run(&format!("{line} -o json")).json().unwrap();
+    assert_eq!(json("config get replication.auto_failover")["value"], 1_800_000);
+    assert_eq!(json("config get replication.auto_failover_loss")["value"], 7);
+    let is_armed = || json("replication status")["autoFailover"]["state"] == "armed";
+    wait_until(SOON, "an armed failover", is_armed).unwrap();
 }
