@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from agents import HOST, Agent, Service, free_port, needs, request
-from calls import PROTOCOLS, command_for, echo, echo_grpc, open_channel
+from agents import HOST, Agent, Service, describe_token, free_port, needs, request
+from calls import PROTOCOLS, command_for, echo
 from devmesh import PROGRAMS, DevMesh, wait_for
 from meshkit import v1
 
@@ -47,7 +47,7 @@ def locate(service: Service) -> dict[str, Any]:
         "namespace": service.name,
         "shard": shard.shard,
         "range": {"first": shard.range.first, "last": shard.range.last},
-        "token": f"{shard.token.mesh_epoch}.{shard.token.shard_epoch}",
+        **describe_token(f"{shard.token.mesh_epoch}.{shard.token.shard_epoch}"),
     }
 
 
@@ -70,11 +70,14 @@ def test_headers_hooks_shards_file_and_metrics_are_those_of_the_release(service:
     for agent in (owner, other):
         headers = request(agent.port, "/echo/k").json()["headers"]
         assert (headers["mesh-shard"], headers["mesh-token"]) == (str(parent["shard"]), parent["token"])
+        assert headers["mesh-fence"] == parent["fence"]
         assert headers["mesh-range"] == "{first}-{last}".format(**parent["range"])
         assert headers["x-forwarded-for"].startswith("127.")
     hop = {"Mesh-Hop": "1", "Mesh-Namespace": service.name, "Mesh-Peer": owner.name}
     refused = request(other.port, "/echo/k", None, *hop.items())
     assert (refused.status, refused.headers["mesh-refused"]) == (421, "not_owner")
+    probe = request(other.port, "/echo/k", None, ("Mesh-Hop", "1"), ("Mesh-Namespace", "?"))
+    assert (probe.status, probe.headers["mesh-hop"]) == (421, "2")
     assert has(json.loads(path.read_text())["shards"], **parent)
     assert all(owner.metric(series) > 0 for series in METRICS)
     assert other.metric('requests_total{outcome="forwarded"}') == 1
@@ -93,6 +96,27 @@ def test_headers_hooks_shards_file_and_metrics_are_those_of_the_release(service:
     assert has(hooks(service, "start"), **locate(service))
 
 
+def test_gateways_and_clients_get_the_owner_and_the_causes_of_the_release(service: Service, releases: list[Path]) -> None:
+    create_elastic(service)
+    owner = start(service, releases[0], "a", *HOOKS)
+    wait_for(lambda: len(hooks(service, "start")) == 16)
+    other = start(service, releases[1], "b", *HOOKS, "--hold", "1s")
+    shard = locate(service)
+    (endpoint,) = service.admin.get_peer(v1.GetPeerRequest(id=owner.name)).endpoints
+    for agent in (owner, other):
+        located = request(agent.admin, "/locate", None, ("X-Original-URI", "/echo/k")).headers
+        assert (located["mesh-owner"], located["mesh-peer"]) == (endpoint, owner.name)
+        assert located["mesh-shard"] == str(shard["shard"])
+        assert located["mesh-range"] == "{first}-{last}".format(**shard["range"])
+        keyless = request(agent.port, "/")
+        assert (keyless.status, keyless.headers["mesh-cause"]) == (400, "client")
+
+    service.admin.disable_shard(v1.DisableShardRequest(namespace=service.name, shard=shard["shard"]))
+    wait_for(lambda: hooks(service, "stop"))
+    unserved = request(other.port, "/echo/k")
+    assert (unserved.status, unserved.headers["mesh-cause"]) == (503, "no_owner")
+
+
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 def test_hop_keeps_body_and_host_also_after_another_release_took_the_owners_address(
     service: Service, releases: list[Path], protocol: str
@@ -105,11 +129,7 @@ def test_hop_keeps_body_and_host_also_after_another_release_took_the_owners_addr
     for name, programs in zip("ab", releases, strict=True):
         owner = start(service, programs, name, "--listen", address, command=command_for(service, protocol))
         service.wait_for_owners(owner)
-        if protocol == "grpc":
-            # The release replaces the authority of every call.
-            echo_grpc(open_channel(service, proxy.port), body)
-        else:
-            echo(service, protocol, proxy.port, body)
+        echo(service, protocol, proxy.port, body)
         owner.process.kill()
         owner.process.wait()
 
@@ -151,7 +171,7 @@ def test_process_of_a_shard_gets_its_variables_and_succeeds_a_killed_one(
     service: Service, releases: list[Path], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     service.create(1)
-    script = "echo {shard} $MESH_NAMESPACE $MESH_SHARD $MESH_FENCING_TOKEN >>$0; exec sleep 600"
+    script = "echo {shard} $MESH_NAMESPACE $MESH_SHARD $MESH_FENCING_TOKEN $MESH_FENCE >>$0; exec sleep 600"
     command = ("agent", "--service", service.name, "--per-shard", "--", "sh", "-c", script, service.folder / "starts")
     monkeypatch.setattr("agents.PROGRAMS", releases[0])
     first = service.spawn("a", 0, *command)
@@ -160,7 +180,8 @@ def test_process_of_a_shard_gets_its_variables_and_succeeds_a_killed_one(
     wait_for(service.spawn("b", 0, *command).is_ready)
     first.process.kill()
     wait_for(lambda: len(service.lines("starts")) == 2)
-    assert service.lines("starts") == [f"0 {service.name} 0 {service.token(owner)}" for owner in (1, 2)]
+    tokens = [describe_token(service.token(owner)) for owner in (1, 2)]
+    assert service.lines("starts") == [f"0 {service.name} 0 {one['token']} {one['fence']}" for one in tokens]
 
 
 def test_agents_of_two_namespaces_join_a_released_node_and_serve_all_keys_once_finalized(tmp_path: Path) -> None:
@@ -176,9 +197,9 @@ def test_agents_of_two_namespaces_join_a_released_node_and_serve_all_keys_once_f
         for name in names:
             mesh.cli("namespaces", "create", name, "--service", service.name, "--shards", "4", "--wait")
         carts = service.start("a", "--namespace", "carts")
-        # Feature level 4 ignores the agent's label.
-        wait_for(lambda: owners() == {(name, carts.name) for name in names})
+        wait_for(lambda: owners() == {("carts", carts.name), ("orders", "")})
         orders = service.start("b", "--namespace", "orders")
+        wait_for(lambda: owners() == {("carts", carts.name), ("orders", orders.name)})
         mesh.kill()
         mesh.nodes[0]["command"][0] = PROGRAMS / "meshkit-node"
         mesh.start()

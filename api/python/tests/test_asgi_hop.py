@@ -186,12 +186,14 @@ def test_stop_fails_no_upload_or_preflight(shared: DevMesh, tmp_path: Path, stac
 
 
 @pytest.mark.skipif("released" in os.environ.get("MESHKIT_MISSING", "").split(","), reason="needs released")
+# A worker of 0.3.0 is the only real peer left that reads just the first form of a forwarded request.
+@pytest.mark.parametrize("version", ["0.3.0", "0.4.0"])
 def test_workers_and_agents_of_both_releases_reach_each_other(
-    shared: DevMesh, tmp_path: Path, stack: ExitStack
+    shared: DevMesh, tmp_path: Path, stack: ExitStack, version: str
 ) -> None:
     service, released = Service(shared, tmp_path, stack, 1), tmp_path / "released"
     released.mkdir()
-    run("tar", "-xzf", ROOT / "tests/released/0.3.0/python.tar.gz", "-C", released)
+    run("tar", "-xzf", ROOT / f"tests/released/{version}/python.tar.gz", "-C", released)
     servers, entries = [service.start(UVICORN), service.start(UVICORN, PYTHONPATH=str(released))], []
     for programs in (PROGRAMS, PROGRAMS / "released"):
         upstream = free_address()

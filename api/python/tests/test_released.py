@@ -14,7 +14,7 @@ from devmesh import PATIENCE, ROOT, DevMesh, run, wait_for
 from meshkit import Client, Context, Member, Router, Token, v1
 
 FIXTURES = ROOT / "tests/released"
-VERSIONS = ["0.2.0", "0.3.0"]
+VERSIONS = ["0.2.0", "0.3.0", "0.4.0"]
 INTERFACE = Path(__file__).with_name("interface.py")
 
 # A program for release 0.2.0. It prints a line for each event, and for each key on its input.
