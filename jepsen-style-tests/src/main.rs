@@ -77,9 +77,6 @@ struct Run {
     /// Splits and merges that the elastic workload has to make. The faults go on until then.
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(0..=86_400))]
     resizes: u32,
-    /// Run the habits workload with the agent of the latest release, 0.3.0, which loses updates.
-    #[arg(long)]
-    released_agents: bool,
     /// Clients of the registers, spread over the nodes.
     #[arg(long, default_value_t = 12, value_parser = clap::value_parser!(u32).range(3..=60))]
     clients: u32,
@@ -118,7 +115,6 @@ impl Run {
                 pause: Duration::from_millis(self.pause_ms),
             },
             resizes: self.resizes,
-            released_agents: self.released_agents,
             nodes: self.nodes,
             seed: self.seed.unwrap_or_else(rand::random),
             out: self.out,

@@ -35,7 +35,7 @@ use std::{
 };
 
 use api_client::{Client, shards::shard_of};
-use harness::{Mesh, Programs, Running};
+use harness::{Mesh, Running};
 use proto::v1::CreateNamespaceRequest;
 use tokio::{sync::watch, task::JoinSet};
 
@@ -98,23 +98,18 @@ pub fn start_peers(setup: &Setup, mesh: &Mesh) -> Result<Box<dyn Workload>> {
 /// # Errors
 /// A namespace cannot be created, or the store or an agent does not start.
 pub fn start_agents(setup: &Setup, mesh: &Mesh) -> Result<Box<dyn Workload>> {
-    let agents = fleet::agents(setup, mesh, &MODES, "mesh")?;
+    let agents = fleet::agents(setup, mesh, &MODES)?;
     let counters = Counters::through_agents(setup, &agents)?;
     start("agents", setup, mesh, agents, Some(counters), Vec::new())
 }
 
-/// Starts the habits workload, with today's agent or with that of the latest release.
+/// Starts the habits workload.
 ///
 /// # Errors
 /// A namespace cannot be created, or the store or an agent does not start.
-pub fn start_habits(setup: &Setup, mesh: &Mesh, is_released: bool) -> Result<Box<dyn Workload>> {
-    let (mut modes, mut program) = (habits::draw(setup.seed), "mesh");
-    if is_released {
-        setup.programs.check_released()?;
-        habits::limit_to_0_3_0(&mut modes);
-        program = Programs::RELEASED_MESH;
-    }
-    let agents = fleet::agents(setup, mesh, &modes, program)?;
+pub fn start_habits(setup: &Setup, mesh: &Mesh) -> Result<Box<dyn Workload>> {
+    let modes = habits::draw(setup.seed);
+    let agents = fleet::agents(setup, mesh, &modes)?;
     let resizes = Vec::from_iter(modes.iter().map(|mode| Arc::new(Resizes::of_agents(mode.service))));
     let counters = Counters::without_fencing(setup, &agents, modes)?;
     start("habits", setup, mesh, agents, Some(counters), resizes)

@@ -47,8 +47,6 @@ pub struct Plan {
     pub load: Load,
     /// The number of splits and merges that the elastic workload has to make. The faults go on until then.
     pub resizes: u32,
-    /// True if the habits workload runs the agent of the latest release.
-    pub released_agents: bool,
     /// Nodes.
     pub nodes: u16,
     /// Seed for the order of faults and the clients' choices. Runs are not repeatable, because they depend on timing.
@@ -323,7 +321,6 @@ mod tests {
                     pause: Duration::ZERO,
                 },
                 resizes: 0,
-                released_agents: false,
                 nodes: 3,
                 seed: 0,
                 out: PathBuf::new(),

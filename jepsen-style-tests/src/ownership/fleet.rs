@@ -85,8 +85,6 @@ pub(super) enum Program {
     /// `mesh agent` with the counter service.
     Agent {
         mode: Mode,
-        /// The program `mesh`.
-        path: PathBuf,
         /// The agent's address for clients and other agents.
         listen: String,
         /// The service's address.
@@ -145,18 +143,13 @@ pub(super) fn sdk_peers() -> Vec<Peer> {
 }
 
 /// Returns the agents. They share their hosts, so that each fault strikes every mode.
-pub(super) fn agents(setup: &Setup, mesh: &Mesh, modes: &[Mode], program: &str) -> Result<Vec<Peer>> {
+pub(super) fn agents(setup: &Setup, mesh: &Mesh, modes: &[Mode]) -> Result<Vec<Peer>> {
     let mut agents = Vec::new();
     for host in SDK_PEERS.len()..FIRST_ELASTIC_HOST {
         for &mode in modes {
             let [port, upstream] = harness::free_addresses()?;
             let listen = address_on(host, port, setup, mesh)?;
-            let agent = Program::Agent {
-                mode,
-                path: setup.programs.path(program),
-                listen,
-                upstream,
-            };
+            let agent = Program::Agent { mode, listen, upstream };
             agents.push(Peer::new(mode.service, host, agent));
         }
     }
@@ -251,18 +244,13 @@ impl Launcher {
                 command.arg(scripts.join("ownership_peer.py"));
                 command.env("PYTHONPATH", harness::root().join("api/python/src"));
             }
-            Program::Agent {
-                mode,
-                path,
-                listen,
-                upstream,
-            } => {
+            Program::Agent { mode, listen, upstream } => {
                 let (service, habits) = (peer.service, mode.habits.unwrap_or_default());
                 let (state, port) = match mode.cache {
                     PER_SHARD => ("--per-shard".to_owned(), "{port}"),
                     cache => (format!("--upstream {upstream} --cache {cache}"), split(upstream).1),
                 };
-                command = self.setup.member_command(peer.host, path);
+                command = self.setup.member_command(peer.host, self.setup.programs.path("mesh"));
                 let flags = format!("agent --service {service} --listen {listen} --key header:Key {state}");
                 command.args(flags.split(' ')).args(habits.flags());
                 command.args((mode.cache == "hooks").then(|| format!("--hooks=http://{upstream}/hooks")));

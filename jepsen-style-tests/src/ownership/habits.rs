@@ -19,6 +19,19 @@ const SERVICES: [Mode; 5] = [
     mode("habits-per-shard", PER_SHARD, "always"),
 ];
 
+/// A service that saves only at `SIGTERM`, which the manual forbids under `--cache none`. The next owner of a shard reads
+/// old values, so this service must lose updates. If it loses none, the run could not have seen a loss.
+pub(super) const CONTROL: Mode = Mode {
+    habits: Some(Habits {
+        early_headers: false,
+        key_locks: false,
+        saves: Saves::AtStop,
+        long_polls: false,
+        wrapper: &[],
+    }),
+    ..mode("habits-control", "none", "never")
+};
+
 /// The shell passes no signal on, and `timeout` starts a process group of its own.
 const WRAPPERS: [&[&str]; 2] = [&["sh", "-c", "\"$@\"; exit $?", "sh"], &["timeout", "2d"]];
 
@@ -68,7 +81,8 @@ fn chosen<const N: usize>(words: [(bool, &'static str); N]) -> impl Iterator<Ite
         .filter_map(|(is_chosen, word)| is_chosen.then_some(word))
 }
 
-/// Returns the services of a seed. At least one of them is sure to lose updates under the agent of 0.3.0.
+/// Returns the services of a seed, and [`CONTROL`]. At least one service has a habit that loses updates whenever its
+/// agent gives a shard up too early.
 pub(super) fn draw(seed: u64) -> Vec<Mode> {
     let is_demanding = |mode: &Mode| {
         let habits = mode.habits.unwrap_or_default();
@@ -76,8 +90,9 @@ pub(super) fn draw(seed: u64) -> Vec<Mode> {
     };
     let mut rng = StdRng::seed_from_u64(seed);
     loop {
-        let modes = deal(&mut rng);
+        let mut modes = deal(&mut rng);
         if modes.iter().any(is_demanding) {
+            modes.push(CONTROL);
             return modes;
         }
     }
@@ -109,30 +124,24 @@ fn deal(rng: &mut StdRng) -> Vec<Mode> {
     SERVICES.into_iter().enumerate().map(with_habits).collect()
 }
 
-/// Removes the service and the habits whose flags the agent of 0.3.0 would refuse.
-pub(super) fn limit_to_0_3_0(modes: &mut Vec<Mode>) {
-    modes.retain(|mode| mode.cache != PER_SHARD);
-    for habits in modes.iter_mut().filter_map(|mode| mode.habits.as_mut()) {
-        habits.long_polls = false;
-        if habits.saves == Saves::AfterDelay {
-            habits.saves = Saves::AtOnce;
-        }
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
-    fn seed_decides_the_habits_and_those_for_0_3_0_need_no_flag() {
+    fn seed_decides_the_habits_and_only_the_control_is_misconfigured() {
         for seed in 0..20 {
-            let mut modes = draw(seed);
+            let modes = draw(seed);
             assert!(modes == draw(seed) && modes != draw(seed + 1));
-            limit_to_0_3_0(&mut modes);
-            let habits = || modes.iter().filter_map(|mode| mode.habits);
-            assert_eq!(habits().flat_map(Habits::flags).count(), 0);
-            assert!(habits().filter(|habits| habits.early_headers).count() >= 2);
+            let habits = modes.iter().filter_map(|mode| mode.habits);
+            assert_eq!(habits.filter(|habits| habits.early_headers).count(), 3);
+
+            let misconfigured = Vec::from_iter(modes.into_iter().filter(saves_after_its_shards_have_left));
+            assert_eq!(misconfigured, [CONTROL]);
         }
+    }
+
+    fn saves_after_its_shards_have_left(mode: &Mode) -> bool {
+        mode.cache == "none" && mode.habits.unwrap().saves == Saves::AtStop
     }
 }

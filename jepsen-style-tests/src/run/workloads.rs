@@ -61,7 +61,7 @@ impl Kind {
             Self::Ownership => ownership::start_peers(setup, mesh),
             Self::Agents => ownership::start_agents(setup, mesh),
             Self::Elastic => ownership::start_elastic(setup, mesh, plan.resizes),
-            Self::Habits => ownership::start_habits(setup, mesh, plan.released_agents),
+            Self::Habits => ownership::start_habits(setup, mesh),
         }
     }
 }

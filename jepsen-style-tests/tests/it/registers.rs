@@ -38,7 +38,6 @@ fn registers_stay_linearizable_while_leaders_are_killed() {
             pause: Duration::from_millis(10),
         },
         resizes: 0,
-        released_agents: false,
         nodes: 3,
         seed: 1,
         out: Path::new(env!("CARGO_TARGET_TMPDIR")).join("registers"),

@@ -7,7 +7,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::{Commit, History, Reply, Update};
 use crate::{
-    ownership::fleet::{CONTROL, Mode},
+    ownership::{
+        fleet::{CONTROL, Mode},
+        habits,
+    },
     record::{Outcome, Record, Span, Violation},
 };
 
@@ -32,7 +35,8 @@ pub(super) struct Tally {
 /// Adds each service's figures, violations and unmet coverage to the record.
 pub(super) fn check(workload: &str, history: &History, modes: &[Mode], record: &mut Record) {
     for mode in modes {
-        let (service, is_control) = (mode.service, *mode == CONTROL);
+        let service = mode.service;
+        let is_control = [CONTROL, habits::CONTROL].contains(mode);
         let (tally, mut violations) = check_service(history, service);
         violations.retain(|found| !(is_control && found.guarantee == NO_LOST_UPDATE));
         record.violations.extend(violations);
