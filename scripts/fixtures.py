@@ -27,9 +27,9 @@ sys.dont_write_bytecode = True
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent / "fixtures"))
 
 import fleet
-import outages
 import regions
 import services
+import serving
 from driver import (CLUSTER, PROGRAMS, ROOT, TARGET, UNFLUSHED, Caller, Node, credentials, directory, mesh, packed, run, say, until)
 
 # More than any disk has free, so the node reports a full disk.
@@ -385,7 +385,7 @@ def main():
             make(home, made, sources, programs, one)
             regions.make(pathlib.Path(folder) / "regions", made)
             fleet.make(pathlib.Path(folder) / "fleet", made, sources, programs)
-            outages.make(pathlib.Path(folder) / "outages", made, sources)
+            serving.make(pathlib.Path(folder) / "outages", made, sources)
         finally:
             if one.process and one.process.poll() is None:
                 one.process.kill()

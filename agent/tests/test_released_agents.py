@@ -96,7 +96,9 @@ def test_headers_hooks_shards_file_and_metrics_are_those_of_the_release(service:
     assert has(hooks(service, "start"), **locate(service))
 
 
-def test_gateways_and_clients_get_the_owner_and_the_causes_of_the_release(service: Service, releases: list[Path]) -> None:
+def test_gateways_and_clients_get_the_owner_and_the_causes_of_the_release(
+    service: Service, releases: list[Path]
+) -> None:
     create_elastic(service)
     owner = start(service, releases[0], "a", *HOOKS)
     wait_for(lambda: len(hooks(service, "start")) == 16)

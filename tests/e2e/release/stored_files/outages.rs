@@ -1,4 +1,4 @@
-//! Today's node explains the outages that a release's leader observed (`scripts/fixtures/outages.py`).
+//! Today's node explains the outages that a release's leader observed (`scripts/fixtures/serving.py`).
 
 use std::fs;
 
