@@ -40,9 +40,14 @@ pub(super) fn check(workload: &str, history: &History, modes: &[Mode], record: &
         let (tally, mut violations) = check_service(history, service);
         violations.retain(|found| !(is_control && found.guarantee == NO_LOST_UPDATE));
         record.violations.extend(violations);
+        // Returns are counted from the order of a key's saves, but the control of the habits saves only when it exits.
+        let shows_returns = *mode != habits::CONTROL;
         let gaps = [
             (tally.forwarded == 0, "forwarded no update"),
-            (tally.returns == 0, "had no key that returned to an agent"),
+            (
+                shows_returns && tally.returns == 0,
+                "had no key that returned to an agent",
+            ),
             (is_control && tally.lost == 0, "lost no update"),
         ];
         for (_, gap) in gaps.iter().filter(|(is_open, _)| *is_open) {
