@@ -8,8 +8,8 @@ use clap::{Parser, Subcommand};
 use crate::commands::paths::{input_file, secret_file};
 use crate::commands::{certs, dev, kubernetes, recover, restore, setup, witness};
 
-/// What `--version` prints: a packaged program adds its commit. Only `scripts/dist.sh` sets the variable, because cargo
-/// compiles this crate again whenever its value changes.
+/// The text of `--version`, to which a packaged program adds its commit. Only `scripts/dist.sh` sets the variable,
+/// because cargo compiles this crate again whenever its value changes.
 static FULL_VERSION: LazyLock<String> = LazyLock::new(|| match option_env!("MESHKIT_BUILD_COMMIT") {
     Some(commit) => format!("{} ({commit})", crate::VERSION),
     None => crate::VERSION.to_owned(),
