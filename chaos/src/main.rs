@@ -22,7 +22,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 /// Deterministic simulation of a cluster under faults.
 ///
 /// Exit codes: 0 every invariant held · 1 a violation, or the simulation failed · 2 usage error · 3 insufficient
-/// coverage.
+/// coverage · 4 only the status or `mesh why` missed something, under overlapping faults.
 #[derive(Parser)]
 #[command(name = "meshkit-chaos", version)]
 struct Arguments {
@@ -151,7 +151,7 @@ impl Seeds {
         prepare(self.log.as_deref())?;
         let outcome = simulate(self.seed)?;
         outcome.write(&mut io::stdout().lock(), self.trace)?;
-        Ok(exit_code(outcome.passed(), &outcome.gaps()))
+        Ok(ExitCode::from(outcome.verdict() as u8))
     }
 }
 
@@ -182,7 +182,7 @@ fn run_plants(arguments: &PlantsArguments) -> Result {
         arguments.jobs,
     )?;
     hunt::write_table(&mut io::stdout().lock(), &rows)?;
-    Ok(exit_code(rows.iter().all(|(_, catch)| catch.is_some()), &[]))
+    Ok(exit_code(rows.iter().all(|(_, catch)| catch.is_some())))
 }
 
 fn list_tested_plants() -> Result {
@@ -193,15 +193,11 @@ fn list_tested_plants() -> Result {
 }
 
 fn run_campaign(options: &campaign::Options) -> Result {
-    Ok(exit_code(campaign::run(options, &mut io::stdout())?, &[]))
+    Ok(exit_code(campaign::run(options, &mut io::stdout())?))
 }
 
-fn exit_code(passed: bool, gaps: &[String]) -> ExitCode {
-    ExitCode::from(match (passed, gaps.is_empty()) {
-        (false, _) => 1,
-        (true, false) => 3,
-        (true, true) => 0,
-    })
+fn exit_code(passed: bool) -> ExitCode {
+    if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
 fn run_seeds(from: u64, count: u64, jobs: usize, command: &str) -> Result {

@@ -78,10 +78,10 @@ pub struct Options {
     /// The file that lists the finished seeds. It is created or continued.
     #[arg(long)]
     record: PathBuf,
-    /// The commit that this program was built from. Seeds of other commits do not count.
-    #[arg(long, value_parser = parse_commit)]
-    commit: String,
-    /// Ends once the commit has this many finished seeds, over the selected scenarios.
+    /// A name for the sources of this program, such as their checksum. Seeds recorded under other names do not count.
+    #[arg(long, alias = "commit", value_parser = parse_code)]
+    code: String,
+    /// Ends once the record has this many finished seeds, over the selected scenarios.
     #[arg(long, default_value_t = 5_000)]
     count: usize,
     /// Starts no seed after this many minutes. With 0, only prints the totals.
@@ -102,14 +102,14 @@ pub struct Options {
     scenarios: Vec<Scenario>,
 }
 
-fn parse_commit(text: &str) -> Result<String, &'static str> {
+fn parse_code(text: &str) -> Result<String, &'static str> {
     let is_word = (1..=100).contains(&text.len()) && text.chars().all(|character| character.is_ascii_graphic());
     is_word
         .then(|| text.to_owned())
         .ok_or("expected one word, such as the output of `git rev-parse HEAD`")
 }
 
-/// Runs the missing seeds, and prints the totals. Returns true if every recorded seed of the commit held.
+/// Runs the missing seeds, and prints the totals. Returns true if no recorded seed of this code failed.
 ///
 /// # Errors
 /// The record or the output could not be written, or a process could not be started.
@@ -123,7 +123,7 @@ fn run_with(
     simulate: impl Fn(&[&str], u64) -> io::Result<Output> + Sync,
 ) -> io::Result<bool> {
     let (began, limit) = (Instant::now(), Duration::from_secs(u64::from(options.minutes) * 60));
-    let ledger = Ledger::open(&options.record, &options.commit)?;
+    let ledger = Ledger::open(&options.record, &options.code)?;
     let taken = ledger
         .entries()
         .iter()
@@ -199,12 +199,12 @@ impl Queue<'_> {
     }
 }
 
-/// Writes a table of the commit's seeds, and lists those that failed. Returns true if none did.
+/// Writes a table of the seeds, and lists those that did not hold. Returns true if none failed.
 fn write_totals(out: &mut impl Write, options: &Options, entries: &[Entry]) -> io::Result<bool> {
-    writeln!(out, "\ncommit {}\n", options.commit)?;
+    writeln!(out, "\ncode {}\n", options.code)?;
     writeln!(
         out,
-        "| scenario | seeds | held | failed | minutes |\n|---|---|---|---|---|"
+        "| scenario | seeds | held | failed | status missed | minutes |\n|---|---|---|---|---|---|"
     )?;
     let scenarios = Scenario::value_variants().iter().map(|scenario| Some(scenario.name()));
     for name in scenarios.chain([None]) {
@@ -215,10 +215,17 @@ fn write_totals(out: &mut impl Write, options: &Options, entries: &[Entry]) -> i
         };
         let (seeds, held) = (own().count(), own().filter(|entry| entry.has_held()).count());
         let minutes = own().map(|entry| entry.time).sum::<Duration>().as_secs_f64() / 60.0;
-        let (name, failed) = (name.unwrap_or("all"), seeds - held);
-        writeln!(out, "| {name} | {seeds} | {held} | {failed} | {minutes:.1} |")?;
+        let failed = own().filter(|entry| entry.has_failed()).count();
+        let missed = seeds - held - failed;
+        let name = name.unwrap_or("all");
+        writeln!(
+            out,
+            "| {name} | {seeds} | {held} | {failed} | {missed} | {minutes:.1} |"
+        )?;
     }
-    let failed: Vec<_> = entries.iter().filter(|entry| !entry.has_held()).collect();
-    failed.iter().try_for_each(|entry| writeln!(out, "{entry}"))?;
-    Ok(failed.is_empty())
+
+    for entry in entries.iter().filter(|entry| !entry.has_held()) {
+        writeln!(out, "{entry}")?;
+    }
+    Ok(!entries.iter().any(Entry::has_failed))
 }

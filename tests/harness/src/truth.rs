@@ -28,8 +28,17 @@ pub const RECORDED_WITHIN: Duration = Duration::from_secs(5);
 /// An interval of a run.
 pub type Period = Range<Duration>;
 
-/// The result of each check of one rule. An error describes a violation.
-pub type Checks = Vec<Result<(), String>>;
+/// The result of each check of one rule.
+pub type Checks = Vec<Result<(), Miss>>;
+
+/// A case in which the status or `mesh why` disagrees with what clients saw.
+#[derive(Debug, Clone)]
+pub struct Miss {
+    /// Describes the disagreement.
+    pub text: String,
+    /// True if two faults were in effect at once. No survivor may then know which of them stopped a key.
+    pub has_overlapping_faults: bool,
+}
 
 /// A period in which clients could not reach a key.
 #[derive(Debug, Clone)]
@@ -138,7 +147,7 @@ impl Accounts {
     }
 
     /// A finding about another service does not count. Returns `None` if the outage ends too soon to be judged.
-    fn check_reported(&self, gap: &Gap) -> Option<Result<(), String>> {
+    fn check_reported(&self, gap: &Gap) -> Option<Result<(), Miss>> {
         let due = gap.during.start + OUTAGE..gap.during.end.saturating_sub(self.resolution);
         let counts = |finding: &Finding| {
             (finding.service.is_empty() && finding.namespace.is_empty()) || self.concerns(finding, &gap.namespace)
@@ -149,41 +158,51 @@ impl Accounts {
             return (!due.is_empty()).then_some(Ok(()));
         };
         let (last, faults) = (wrong.next_back().unwrap_or(first).during.end, self.describe_faults(gap));
-        Some(Err(format!("{gap}, but {first}, and last at {last:.1?}; {faults}")))
+        let text = format!("{gap}, but {first}, and last at {last:.1?}; {faults}");
+        Some(Err(self.miss(&gap.during, text)))
     }
 
-    fn check_justified(&self, sample: &StatusSample) -> Result<(), String> {
+    fn check_justified(&self, sample: &StatusSample) -> Result<(), Miss> {
         let recently = sample.during.start.saturating_sub(FINDING_LINGERS)..sample.during.end;
         for finding in sample.findings.iter().filter(|finding| finding.severity == "critical") {
             let has_clients = self.services.keys().any(|namespace| self.concerns(finding, namespace));
             let mut gaps = self.gaps.iter().filter(|gap| overlap(&gap.during, &recently));
             if has_clients && !gaps.any(|gap| self.concerns(finding, &gap.namespace)) {
                 let Finding { summary, detail, .. } = finding;
-                return Err(format!(
-                    "no request failed during {recently:.1?}, but {sample}: {summary}: {detail}"
-                ));
+                let text = format!("no request failed during {recently:.1?}, but {sample}: {summary}: {detail}");
+                return Err(self.miss(&recently, text));
             }
         }
         Ok(())
     }
 
     /// A deploy must add nothing to the findings that earlier faults have left.
-    fn check_silent(&self, deploy: &Period) -> Result<(), String> {
+    fn check_silent(&self, deploy: &Period) -> Result<(), Miss> {
         let before = self.statuses.iter().rfind(|sample| sample.during.end <= deploy.start);
         let known = Vec::from_iter(before.iter().flat_map(|sample| &sample.findings).map(label));
         let samples = Vec::from_iter(self.statuses.iter().filter(|sample| sample.is_within(deploy)));
         if samples.is_empty() {
-            return Err(format!("no status responded during the deploy of {deploy:.1?}"));
+            return Err(format!("no status responded during the deploy of {deploy:.1?}").into());
         }
         for sample in samples {
             let new = sample.findings.iter().find(|finding| !known.contains(&label(finding)));
             if let Some(Finding { summary, detail, .. }) = new {
-                return Err(format!(
-                    "only a deploy ran during {deploy:.1?}, but {sample}: {summary}: {detail}"
-                ));
+                return Err(format!("only a deploy ran during {deploy:.1?}, but {sample}: {summary}: {detail}").into());
             }
         }
         Ok(())
+    }
+
+    /// Returns a miss about a period, and notes if two of the faults that reach into that period overlap.
+    fn miss(&self, during: &Period, text: String) -> Miss {
+        let effects = self.faults.iter().map(Injection::effect);
+        let mut effects = Vec::from_iter(effects.filter(|effect| overlap(effect, during)));
+        effects.sort_by_key(|effect| effect.start);
+
+        Miss {
+            text,
+            has_overlapping_faults: effects.windows(2).any(|pair| overlap(&pair[0], &pair[1])),
+        }
     }
 
     fn concerns(&self, finding: &Finding, namespace: &str) -> bool {
@@ -226,6 +245,16 @@ fn length(period: &Period) -> Duration {
 
 fn overlap(one: &Period, other: &Period) -> bool {
     one.start <= other.end && other.start <= one.end
+}
+
+/// A miss that no overlap of faults can explain.
+impl From<String> for Miss {
+    fn from(text: String) -> Self {
+        Self {
+            text,
+            has_overlapping_faults: false,
+        }
+    }
 }
 
 impl fmt::Display for Gap {

@@ -1,4 +1,4 @@
-//! The file of finished seeds: one line each, with commit, scenario, command, seed, milliseconds and verdict.
+//! The file of finished seeds: one line each, with the name of the code, scenario, command, seed, milliseconds and verdict.
 
 use std::{
     fmt,
@@ -7,6 +7,8 @@ use std::{
     path::Path,
     time::Duration,
 };
+
+use crate::seeds::STATUS_MISSED;
 
 /// A finished simulation.
 pub(super) struct Entry {
@@ -23,6 +25,11 @@ impl Entry {
     pub fn has_held(&self) -> bool {
         self.verdict == "held"
     }
+
+    /// The status does not meet its contract under overlapping faults in every seed, so such a miss fails no campaign.
+    pub fn has_failed(&self) -> bool {
+        !self.has_held() && self.verdict != STATUS_MISSED
+    }
 }
 
 impl fmt::Display for Entry {
@@ -31,15 +38,15 @@ impl fmt::Display for Entry {
     }
 }
 
-/// One commit's entries, and the locked file that new ones are appended to.
+/// The entries of one version of the code, and the locked file that new ones are appended to.
 pub(super) struct Ledger {
     file: File,
-    commit: String,
+    code: String,
     entries: Vec<Entry>,
 }
 
 impl Ledger {
-    pub fn open(path: &Path, commit: &str) -> io::Result<Self> {
+    pub fn open(path: &Path, code: &str) -> io::Result<Self> {
         let failed = |reason: &dyn fmt::Display| io::Error::other(format!("cannot use {}: {reason}", path.display()));
         let opened = File::options().read(true).append(true).create(true).open(path);
         let mut file = opened.map_err(|error| failed(&error))?;
@@ -50,18 +57,18 @@ impl Ledger {
         let mut entries = Vec::new();
         for (line, number) in complete.trim_start_matches('\u{feff}').lines().zip(1..) {
             let (of, entry) = parse(line).ok_or_else(|| failed(&format!("line {number} is not a finished seed")))?;
-            entries.extend((of == commit).then_some(entry));
+            entries.extend((of == code).then_some(entry));
         }
         // A run that was killed while writing leaves a part of a line. Its seed runs again.
         if !torn.is_empty() {
-            if complete.is_empty() && !torn.starts_with(commit) {
+            if complete.is_empty() && !torn.starts_with(code) {
                 return Err(failed(&"line 1 is not a finished seed"));
             }
             file.set_len(complete.len() as u64)?;
         }
         Ok(Self {
             file,
-            commit: commit.to_owned(),
+            code: code.to_owned(),
             entries,
         })
     }
@@ -78,8 +85,8 @@ impl Ledger {
             time,
             verdict,
         } = &entry;
-        let (commit, ms) = (&self.commit, time.as_millis());
-        let line = format!("{commit}\t{scenario}\t{command}\t{seed}\t{ms}\t{verdict}\n");
+        let (code, ms) = (&self.code, time.as_millis());
+        let line = format!("{code}\t{scenario}\t{command}\t{seed}\t{ms}\t{verdict}\n");
         self.file.write_all(line.as_bytes())?;
         self.entries.push(entry);
         Ok(())
@@ -87,7 +94,7 @@ impl Ledger {
 }
 
 fn parse(line: &str) -> Option<(&str, Entry)> {
-    let [commit, scenario, command, seed, ms, verdict] = line.split('\t').collect::<Vec<_>>().try_into().ok()?;
+    let [code, scenario, command, seed, ms, verdict] = line.split('\t').collect::<Vec<_>>().try_into().ok()?;
     let entry = Entry {
         scenario: scenario.to_owned(),
         command: command.to_owned(),
@@ -95,5 +102,5 @@ fn parse(line: &str) -> Option<(&str, Entry)> {
         time: Duration::from_millis(ms.parse::<u32>().ok()?.into()),
         verdict: verdict.to_owned(),
     };
-    Some((commit, entry))
+    Some((code, entry))
 }

@@ -9,7 +9,7 @@ use super::*;
 fn options(record: &NamedTempFile, count: usize, scenarios: &[Scenario]) -> Options {
     Options {
         record: record.path().to_owned(),
-        commit: "new".to_owned(),
+        code: "new".to_owned(),
         count,
         minutes: 1,
         from: 0,
@@ -39,7 +39,7 @@ fn play(options: &Options) -> (bool, Vec<String>, String) {
 }
 
 #[test]
-fn resumed_run_skips_the_finished_seeds_of_its_commit_and_remembers_failures() {
+fn resumed_run_skips_the_finished_seeds_of_its_code_and_remembers_failures() {
     let file = record("old\trun\trun\t0\t9\tVIOLATED\r\nnew\trun\trun\t1\t9\theld\nnew\trun\trun\t0\t9\the");
     let (passed, started, _) = play(&options(&file, 2, &[Scenario::Run]));
     assert!(passed);
@@ -59,6 +59,28 @@ fn resumed_run_skips_the_finished_seeds_of_its_commit_and_remembers_failures() {
         out.contains("| run | 4 | 3 | 1 |") && out.ends_with("run --seed 2: VIOLATED\n"),
         "{out}"
     );
+}
+
+#[test]
+fn miss_of_the_status_is_listed_and_fails_no_campaign() {
+    let file = record("");
+    let mut out = Vec::new();
+    let passed = run_with(&options(&file, 2, &[Scenario::Services]), &mut out, |_, seed| {
+        Ok(Output {
+            status: ExitStatus::from_raw(if seed == 0 { 4 << 8 } else { 0 }),
+            stdout: b"the report\n".to_vec(),
+            stderr: Vec::new(),
+        })
+    });
+
+    let out = String::from_utf8(out).unwrap();
+    assert!(passed.unwrap(), "{out}");
+    assert!(
+        out.starts_with("services --seed 0: status missed\nthe report\n"),
+        "{out}"
+    );
+    assert!(out.contains("| all | 2 | 1 | 0 | 1 |"), "{out}");
+    assert!(out.ends_with("services --seed 0: status missed\n"), "{out}");
 }
 
 #[test]

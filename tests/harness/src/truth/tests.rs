@@ -41,8 +41,8 @@ fn explain<'a>(accounts: &'a mut Accounts, from: i64, until: i64, cause: &str) -
     timeline
 }
 
-/// Returns the rules that are violated after a change. Before it, a key is down from 20 s to 50 s, and all is true.
-fn violated(change: impl FnOnce(&mut Accounts)) -> Vec<&'static str> {
+/// Returns accounts in which a key is down from 20 s to 50 s, and all is true.
+fn truthful() -> Accounts {
     let mut accounts = Accounts {
         services: [("orders".to_owned(), "shop".to_owned())].into(),
         gaps: vec![Gap {
@@ -67,6 +67,12 @@ fn violated(change: impl FnOnce(&mut Accounts)) -> Vec<&'static str> {
         ..Accounts::default()
     };
     explain(&mut accounts, 19, 49, "owner_crashed");
+    accounts
+}
+
+/// Returns the rules that are violated after a change to the truthful accounts.
+fn violated(change: impl FnOnce(&mut Accounts)) -> Vec<&'static str> {
+    let mut accounts = truthful();
     change(&mut accounts);
     let rules = accounts
         .check()
@@ -134,5 +140,29 @@ fn fault_explains_an_outage_that_has_continued_it_without_a_break() {
             explain(accounts, 19, 49, "control_plane_down");
         });
         assert_eq!(violated, rules);
+    }
+}
+
+#[test]
+fn miss_has_overlapping_faults_only_if_two_act_at_once_during_its_outage() {
+    // The first fault is in effect from 20 s to 55 s, and each fault for 10 s beyond its end.
+    for (second_fault, expected) in [
+        (None, false),
+        (Some(period(30, 31)), true),
+        (Some(period(5, 10)), true),
+        (Some(period(5, 9)), false),
+        (Some(period(52, 60)), false),
+    ] {
+        let mut accounts = truthful();
+        if let Some(during) = second_fault.clone() {
+            let first = accounts.faults[0].clone();
+            accounts.faults.push(Injection { during, ..first });
+        }
+        accounts.statuses.push(sample(35, "notice", "shop"));
+        explain(&mut accounts, 45, 50, "owner_crashed");
+
+        let checks = accounts.check().into_iter().flat_map(|(_, checks)| checks);
+        let overlaps = checks.filter_map(Result::err).map(|miss| miss.has_overlapping_faults);
+        assert_eq!(Vec::from_iter(overlaps), [expected; 2], "{second_fault:?}");
     }
 }

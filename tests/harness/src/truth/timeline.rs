@@ -26,7 +26,7 @@ pub(super) fn check(accounts: &Accounts) -> Checks {
         let explanation = Explanation::new(accounts, timeline);
         explanation.check_shown(accounts, gap).map_err(|problem| {
             let (faults, shown) = (accounts.describe_faults(gap), explanation.describe(&gap.during));
-            format!("{gap}, but `why` {problem}; {faults}; {shown}")
+            accounts.miss(&gap.during, format!("{gap}, but `why` {problem}; {faults}; {shown}"))
         })
     });
     let real = accounts.timelines.iter().map(|((namespace, key), timeline)| {
@@ -38,9 +38,8 @@ pub(super) fn check(accounts: &Accounts) -> Checks {
         let explanation = Explanation::new(accounts, timeline);
         explanation.invented(&gaps).map_or(Ok(()), |served| {
             let shown = explanation.describe(&served);
-            Err(format!(
-                "{namespace}/{key} was served during {served:.1?}, but `why` denies it; {shown}"
-            ))
+            let text = format!("{namespace}/{key} was served during {served:.1?}, but `why` denies it; {shown}");
+            Err(accounts.miss(&served, text))
         })
     });
     shown.chain(real).collect()
