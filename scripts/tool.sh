@@ -5,17 +5,20 @@
 #
 #   - actionlint   lints the workflows
 #   - cargo-deny   enforces deny.toml
+#   - etcd         and etcdctl, which the benchmarks compare with
 #   - glewlwyd     an OpenID Connect provider, which tests sign-on
 #   - helm         renders and installs the chart
 #   - kubernetes   etcd, kube-apiserver, kube-controller-manager, kube-scheduler and kubectl, which test the chart
 #   - mdbook       builds the manual's site
-#   - nginx        and traefik, which test the recipes of docs/services/gateways.md
+#   - nginx        haproxy and traefik, which test the recipes of docs/services/gateways.md
+#   - postgresql   and redis, which test the recipes of docs/services/fencing.md
 #   - prometheus   the server, which tests the printed scrape configuration
 #   - promtool     tests the alert rules and checks the metrics' format
 #
-# Glewlwyd, nginx and Prometheus' programs are unpacked from Debian's or Ubuntu's packages. The others come from conda-forge, through
-# micromamba. Without micromamba, cargo-deny is compiled. If a tool is unavailable, the script exits with 1, and the last
-# line on stderr is the reason.
+# Glewlwyd, HAProxy, nginx, PostgreSQL, Prometheus and Redis are unpacked from Debian's or Ubuntu's packages. They are never
+# installed, because that would start them. The other tools come from conda-forge, through micromamba.
+# Without micromamba, cargo-deny is compiled. If a tool is unavailable, the script exits with 1, and the last line on stderr
+# is the reason.
 set -euo pipefail
 
 name=${1:-}
@@ -23,6 +26,7 @@ programs=("$name") version='' sources=(from_conda_forge) remedy='install microma
 case $name in
 actionlint) version=1.7.12 packages=("actionlint=$version") ;;
 cargo-deny) version=0.19.0 packages=("cargo-deny=$version") sources+=(from_crates_io) ;;
+etcd) version=3.4.16 packages=("etcd=$version") programs+=(etcdctl) ;;
 helm) version=4.2.0 packages=("kubernetes-helm=$version") ;;
 mdbook) version=0.5.2 packages=("mdbook=$version" mdbook-mermaid=0.17.0) programs+=(mdbook-mermaid) ;;
 kubernetes)
@@ -30,12 +34,17 @@ kubernetes)
     programs=(etcd kube-apiserver kube-controller-manager kube-scheduler kubectl)
     ;;
 traefik) version=3.7.1 packages=("traefik=$version") ;;
-glewlwyd | nginx | prometheus | promtool) sources=(from_debian) remedy='use Debian or Ubuntu, with access to its packages' ;;
+glewlwyd) debs=(glewlwyd dbconfig-no-thanks) ;;
+haproxy | nginx | prometheus) debs=("$name") ;;
+postgresql) debs=(postgresql postgresql-client) programs=(postgres initdb psql) ;;
+promtool) debs=(prometheus) ;;
+redis) debs=(redis-server redis-tools) programs=(redis-server redis-cli) ;;
 *)
-    echo "tool: unknown tool '$name'; the tools are actionlint, cargo-deny, glewlwyd, helm, kubernetes, mdbook, nginx, prometheus, promtool and traefik" >&2
+    echo "tool: unknown tool '$name'; the head of $0 lists the tools" >&2
     exit 2
     ;;
 esac
+[[ -z ${debs:-} ]] || sources=(from_debian) remedy='use Debian or Ubuntu, with access to its packages'
 kept=${MESHKIT_CACHE:-$HOME/.cache/meshkit}/tools/$name${version:+-$version}
 # A folder with fewer programs is from an earlier version of this script.
 [[ ${#programs[@]} -eq 1 ]] || kept+=-${#programs[@]}
@@ -53,26 +62,30 @@ from_conda_forge() {
         --root-prefix "$work/root" --prefix "$work/usr" --override-channels --channel conda-forge "${packages[@]}"
 }
 
-# The package is only unpacked, because installing it would start a server. Private package lists need
-# neither root nor apt's lock.
+# Unpacks the packages and their missing dependencies into the folder `root`, and writes a script for each program, which
+# runs it from there. Private package lists need neither root nor apt's lock.
 from_debian() {
-    local package apt=(timeout --kill-after=10 300 apt-get -qq -o "Dir::State::Lists=$work/lists" -o "Dir::Cache=$work/cache")
+    local package program apt=(timeout --kill-after=10 300 apt-get -qq -o "Dir::State::Lists=$work/lists" -o "Dir::Cache=$work/cache")
     command -v apt-get >/dev/null || return 1
-    echo "tool: unpacking the system's package of $name into $kept"
-    mkdir -p "$work"/{lists/partial,cache}
+    echo "tool: unpacking the system's packages of $name into $kept"
+    mkdir -p "$work"/{lists/partial,cache,kept,usr/bin}
     "${apt[@]}" update 2>&1 | grep -v unsandboxed
-    # Glewlwyd also needs its libraries, modules and schema. They are kept in `root`, beside the program.
-    if [[ $name == glewlwyd ]]; then
-        "${apt[@]}" install --download-only --no-install-recommends -o Debug::NoLocking=1 "$name" dbconfig-no-thanks || return 1
-        for package in "$work"/cache/archives/*.deb; do dpkg-deb -x "$package" "$work/root" || return 1; done
-        install -D "$work"/{root/,}usr/bin/glewlwyd && mkdir "$work/kept" && mv "$work/root" "$work/kept"
+    "${apt[@]}" install --download-only --reinstall --no-install-recommends -o Debug::NoLocking=1 "${debs[@]}" || return 1
+
+    for package in "$work"/cache/archives/*.deb; do dpkg-deb -x "$package" "$work/kept/root" || return 1; done
+    for program in "${programs[@]}"; do write_starter "$program" || return 1; done
+}
+
+# write_starter PROGRAM: writes the script that runs a program with the unpacked libraries. apt leaves out a dependency
+# that is installed already, so the program may also be the system's.
+write_starter() {
+    local path
+    for path in {"$work/kept/root",}/usr/{lib/postgresql/*/bin,sbin,bin}/"$1"; do
+        [[ -x $path ]] || continue
+        printf '#!/bin/bash\nLD_LIBRARY_PATH=%q exec %q "$@"\n' \
+            "$kept/root/usr/lib/$(uname -m)-linux-gnu" "${path/#"$work/kept"/"$kept"}" >"$work/usr/bin/$1"
+        chmod +x "$work/usr/bin/$1"
         return
-    fi
-    # Debian 13 has a package for promtool; earlier releases ship it with the server.
-    for package in "$name" prometheus; do
-        (cd "$work" && "${apt[@]}" download "$package" 2>/dev/null && dpkg-deb -x "$package"_*.deb .) &&
-            { [[ ! -x $work/usr/sbin/$name ]] || install -D "$work/usr/"{sbin,bin}"/$name"; } &&
-            [[ -x $work/usr/bin/$name ]] && return
     done
     return 1
 }
