@@ -55,3 +55,19 @@ def test_move_waits_for_a_call_that_works_after_its_first_message(service: Servi
         service.wait_for_owners(other)
         assert service.lines("saved") == [client]
         assert client == "cancelled" or list(replies) == [b"saved"]
+
+
+def test_hundreds_of_forwarded_streams_share_a_connection(service: Service) -> None:
+    _, other = service.pair("--key", "header:customer", command=COMMAND)
+    with grpc.insecure_channel(f"{HOST}:{other.port}", [("grpc.enable_retries", 0)]) as channel:
+        greet_all: Any = channel.stream_stream("/sample.Greeter/GreetAll")
+        for _ in range(250):
+            names: queue.SimpleQueue[bytes | None] = queue.SimpleQueue()
+            service.stack.callback(names.put, None)
+            names.put(b"Ada")
+            replies = greet_all(iter(names.get, None), metadata=KEY, timeout=PATIENCE)
+            assert next(replies) == b"Hello, Ada"
+
+            # The client ends its side only now, with an empty DATA frame.
+            names.put(None)
+            assert list(replies) == []

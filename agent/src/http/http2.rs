@@ -164,6 +164,8 @@ fn poll_upload(body: &mut Attempt, to: &mut SendStream<Bytes>, cx: &mut Context<
             .transpose()?
             .map(Frame::into_data)
         {
+            // The receiver takes a hundred empty frames on one connection for an attack, unless they end their streams.
+            Some(Ok(data)) if data.is_empty() && !body.is_end_stream() => {}
             Some(Ok(data)) => to.send_data(data, body.is_end_stream())?,
             Some(Err(frame)) => to.send_trailers(frame.into_trailers().unwrap_or_default())?,
             None => to.send_data(Bytes::new(), true)?,

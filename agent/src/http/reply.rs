@@ -56,6 +56,21 @@ impl Body {
         Self { arrived, rest, is_grpc }
     }
 
+    /// Returns the next piece that is not empty. An HTTP/2 client may close a connection that brings many empty frames.
+    fn poll_piece(&mut self, cx: &mut Context<'_>) -> Poll<Option<Piece>> {
+        loop {
+            let piece = match (self.arrived.pop_front(), &mut self.rest) {
+                (None, Some(rest)) => std::task::ready!(Pin::new(rest).poll_frame(cx)),
+                (piece, _) => piece,
+            };
+
+            let is_empty = matches!(&piece, Some(Ok(frame)) if frame.data_ref().is_some_and(Bytes::is_empty));
+            if !is_empty {
+                return Poll::Ready(piece);
+            }
+        }
+    }
+
     /// Takes the rest out, and returns it with a pipe that replaces it.
     pub(crate) fn divert(&mut self) -> Option<(BoxBody, Pipe)> {
         let source = self.rest.as_mut()?;
@@ -70,10 +85,7 @@ impl http_body::Body for Body {
 
     fn poll_frame(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Piece>> {
         let this = self.get_mut();
-        let piece = match (this.arrived.pop_front(), &mut this.rest) {
-            (None, Some(rest)) => std::task::ready!(Pin::new(rest).poll_frame(cx)),
-            (piece, _) => piece,
-        };
+        let piece = std::task::ready!(this.poll_piece(cx));
         let Some(Err(error)) = piece else {
             return Poll::Ready(piece);
         };
