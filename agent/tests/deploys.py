@@ -46,7 +46,7 @@ def wait_until_even(service: Service, pods: list[Agent], shards: Sequence[int] =
         history.setdefault(counts, round(time.monotonic() - began))
         if len(owners) < SHARDS or sum(counts) < len(shards) or min(counts) * len(pods) < 0.65 * len(shards):
             return False
-        return not any("being filled" in explain(service, pod) for pod in pods)
+        return not any("still getting its shards" in explain(service, pod) for pod in pods)
 
     try:
         wait_for(is_even, 2 * RAMP)

@@ -72,7 +72,7 @@ function Rebalancer({ rebalancer }: { rebalancer: Schema<"Rebalancer"> }) {
         of={{
           "Mode for load": rebalancer.mode,
           "Mode for newcomers": rebalancer.newcomers,
-          "Outside their band": count(rebalancer.outsideCount, "peer"),
+          "Outside the target range": count(rebalancer.outsideCount, "peer"),
           "In this state since": rebalancer.since && <Time at={rebalancer.since} />,
         }}
       />
@@ -84,7 +84,7 @@ function Rebalancer({ rebalancer }: { rebalancer: Schema<"Rebalancer"> }) {
           Peer: (row) => <RecordLink kind="peer" id={row.peer} />,
           "Of fair share": (row) => <Share percent={row.percent} />,
           Since: (row) => <Time at={row.since} />,
-          Note: (row) => (row.newcomer && "newcomer") || (row.due && "due"),
+          Note: (row) => (row.newcomer && "new peer") || (row.due && "long enough to act"),
         }}
       />
       <Explanation />

@@ -83,14 +83,14 @@ DASHBOARD = dashboard(
             "Rebalancer state", "State of the rebalancer on the active cluster's leader.", (STATE, "state"), STATES
         ),
         graph(
-            "Peers outside their band",
-            "Peers whose smoothed load is outside their band. Waiting peers are due, but no plan helps them.",
+            "Peers outside the target range",
+            "Peers whose smoothed load is outside the target range. No plan helps the waiting ones.",
             (from_leader("meshkit_rebalancer_peers_outside_band"), "outside"),
             (from_leader("meshkit_rebalancer_peers_waiting"), "waiting"),
         ),
         graph(
             "Longest imbalance",
-            "Longest time that a peer has been outside its band, and that one has been due for rebalancing.",
+            "Longest time that a peer has been outside the target range, and that one has waited for rebalancing.",
             (from_leader("meshkit_rebalancer_peers_outside_band_seconds"), "outside"),
             (from_leader("meshkit_rebalancer_peer_due_seconds"), "due"),
             unit="s",

@@ -215,12 +215,12 @@ impl Collector for Gauges {
             ),
             (
                 "meshkit_rebalancer_peers_outside_band",
-                "Peers whose smoothed load is outside their band",
+                "Peers whose smoothed load is outside the target range",
                 outside,
             ),
             (
                 "meshkit_rebalancer_peers_waiting",
-                "Due peers for which no plan makes progress; 0 on followers",
+                "Peers that are unbalanced for long enough, but for which no plan makes progress; 0 on followers",
                 imbalance.waiting,
             ),
             (
@@ -239,12 +239,12 @@ impl Collector for Gauges {
             ),
             (
                 "meshkit_rebalancer_peers_outside_band_seconds",
-                "Longest time that a peer has been outside its band; 0 on followers",
+                "Longest time that a peer has been outside the target range; 0 on followers",
                 imbalance.outside_ms,
             ),
             (
                 "meshkit_rebalancer_peer_due_seconds",
-                "Longest time that a peer outside its band has been due; 0 on followers",
+                "Longest time that a peer has waited for rebalancing, after `rebalance.hold`; 0 on followers",
                 imbalance.due_ms,
             ),
         ] {

@@ -85,9 +85,9 @@ impl Control {
         let subject = match (requested, peers.first()) {
             (Some(id), None) => format!("{id} is not registered"),
             (None, None) => "no peer may own shards".to_owned(),
-            (None, Some(_)) if outside == 0 => "all peers are within their band".to_owned(),
+            (None, Some(_)) if outside == 0 => "all peers are within the target range".to_owned(),
             (None, Some(peer)) if outside > 1 => format!(
-                "{outside} peers are outside their band, and {}",
+                "{outside} peers are outside the target range, and {}",
                 self.describe(input, peer)
             ),
             (_, Some(peer)) => self.describe(input, peer),
@@ -155,7 +155,7 @@ impl Control {
             format!("{id} has no share of the load")
         } else if self.newcomers.contains(id) && peer.accepts_shards() {
             format!(
-                "{id} is being filled and carries {}% of its full share",
+                "{id} is still getting its shards, and carries {}% of its full share",
                 newcomers::percent_filled(peer)
             )
         } else if self.is_outside_now(input, peer) {

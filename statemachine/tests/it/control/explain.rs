@@ -12,7 +12,7 @@ use crate::world::{peer_id, register};
 #[test]
 fn balanced_fleet_has_no_guardrail() {
     let explanation = Simulation::new(5, 100, &[]).explain(None);
-    assert_eq!(explanation.summary, "all peers are within their band");
+    assert_eq!(explanation.summary, "all peers are within the target range");
     assert_eq!(
         (explanation.peers.len(), explanation.guardrails.len(), explanation.moves),
         (5, 0, 0)
@@ -39,7 +39,7 @@ fn hold_is_explained_with_the_time_at_which_the_plan_comes() {
         (sim.owned(0) * 1_000 + 16_000, 23_200)
     );
     assert!(
-        explanation.moves > 0 && explanation.summary.contains("the hold time is 10m"),
+        explanation.moves > 0 && explanation.summary.contains("the imbalance must last 10m"),
         "{explanation:?}"
     );
     sim.until_state(HOUR, PlanPending);

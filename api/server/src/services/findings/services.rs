@@ -98,7 +98,10 @@ pub(super) fn of_peers(mesh: &MeshState, now_ms: u64) -> Vec<Finding> {
         }
     }
     let dying = group(dying).map(|(service, number, detail)| {
-        let summary = format!("{} kept dying, so filling is delayed", count(number, "peer"));
+        let summary = format!(
+            "{} crashed repeatedly, and must keep running before getting more shards",
+            count(number, "peer")
+        );
         in_service(finding("CRASH_LOOP", WARNING, summary, &detail, HINT), service.as_str())
     });
     let shared = group(shared).map(|(service, _, detail)| {
