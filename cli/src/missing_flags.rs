@@ -21,8 +21,22 @@ pub fn parse(mut mesh: Command, tree: fn() -> Command, arguments: &[OsString]) -
             };
             Err(explain(&mesh, &partial, required).unwrap_or(error))
         }
-        Err(error) => Err(error),
+        Err(error) => Err(suggest_separator(error, arguments)),
     }
+}
+
+/// Adds a tip to the refusal of a word that may be the start of the agent's command, without `--` before it.
+fn suggest_separator(mut error: Error, arguments: &[OsString]) -> Error {
+    let is_agent = arguments.iter().any(|word| word == "agent");
+    if let Some(ContextValue::String(word)) = error.get(ContextKind::InvalidArg)
+        && error.kind() == ErrorKind::UnknownArgument
+        && is_agent
+        && !word.starts_with('-')
+    {
+        let tip = format!("put `--` before the service's command, as in `-- {word} …`");
+        error.insert(ContextKind::Suggested, ContextValue::StyledStrs(vec![tip.into()]));
+    }
+    error
 }
 
 /// Returns the error for a daemon that lacks flags. `required` are those that clap has missed, as `--service <NAME>`.

@@ -91,7 +91,7 @@ impl Service {
             let detail = format!("cannot start `{program}`: another process listens on {address}");
             return Err(Error::invalid(
                 detail,
-                "stop that process, or give --upstream a free port",
+                "stop that process, or give --upstream a free port, which must differ from those of --listen and --admin",
             ));
         }
         let unstarted = |why: String| {

@@ -56,6 +56,9 @@ def render_index(files: list[FileDescriptorProto]) -> str:
 def render(contract: Path, scratch: Path) -> dict[str, str]:
     """Returns the text of each generated file by its path."""
     names = [*sorted(path.relative_to(contract).as_posix() for path in contract.glob("meshkit/v1/*.proto")), PRIVATE]
+    if names == [PRIVATE]:
+        raise SystemExit(f"cannot generate the API: {contract} has no .proto files; build in a whole checkout")
+
     descriptors = scratch / "descriptors"
     includes = (f"-I{contract}", f"-Imeshkit/_generated={Path(__file__).parent}")
     protoc(*includes, "--include_source_info", f"--descriptor_set_out={descriptors}", *names)

@@ -309,7 +309,7 @@ impl From<raft::error::Error> for Error {
         let hint = if uncertain {
             MAYBE_APPLIED
         } else {
-            "nothing was changed; try again"
+            "nothing was changed; try again. If it keeps failing, `mesh status` shows whether the nodes have a quorum"
         };
         let text = error.to_string();
         let mut error = match error {

@@ -13,6 +13,8 @@ const AGENT_COMMON_FLAGS: &[&str] = &[
     "key",
     "cache",
     "hooks",
+    "drain",
+    "settle",
     "health",
     "context",
 ];

@@ -31,6 +31,7 @@ async fn short_help_and_missing_flags_of_the_daemons_match_the_golden() {
         "agent --service carts --listen :8080 --key path:2 --cache none -- ./carts",
         "agent --service carts --listen :8080 --cache hooks --tls-ca ca.pem -- ./carts {port}",
         "agent --per-shard",
+        "agent --service carts --listen :8080 python3 carts.py",
         "proxy",
         "proxy -n carts --listen :8080 --json",
     ] {

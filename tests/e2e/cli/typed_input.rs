@@ -286,3 +286,16 @@ fn every_certificate_of_a_joined_file_counts_or_is_named() {
         .collect();
     assert_eq!(names.len(), 5, "{names:?}");
 }
+
+#[test]
+fn http_endpoint_of_a_node_with_tls_gets_a_hint_to_use_https() {
+    let mesh = mesh_of_one();
+    let endpoint = mesh.endpoints()[0].replace("https://", "http://");
+    let (code, _, said) = piped(
+        &mesh,
+        &format!("status --endpoints {endpoint} --request-timeout 2s"),
+        b"",
+    );
+    assert_ne!(code, 0);
+    assert!(said.contains("write its endpoint with https://"), "{said}");
+}

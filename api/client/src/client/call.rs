@@ -208,7 +208,7 @@ impl<'a> Call<'a> {
                 if error.code() == "unauthenticated" {
                     next = NextStep::Stop;
                 }
-                self.last_error = Some(error);
+                self.last_error = Some(add_plaintext_hint(endpoint, error));
                 next
             }
         }
@@ -297,4 +297,12 @@ impl<'a> Call<'a> {
             _ => error,
         }
     }
+}
+
+/// A node that expects TLS answers a plaintext request with bytes that only look like a broken connection.
+fn add_plaintext_hint(endpoint: &Endpoint, error: Error) -> Error {
+    if endpoint.is_tls() || error.is_remote() || error.code() != "unavailable" {
+        return error;
+    }
+    error.or_hint("if the node serves TLS, as it does by default, write its endpoint with https://")
 }
