@@ -37,6 +37,12 @@ fold.enable = true
 playground.runnable = false
 print.enable = false
 additional-js = ["copy.js"]
+additional-css = ["wide.css"]
+"""
+# Tables and commands need more than mdBook's 750 pixels, and a flag must not break after its dashes.
+WIDE_CSS = """
+:root { --content-max-width: 1000px; }
+:not(pre) > code { display: inline-block; max-width: 100%; }
 """
 # Makes the copy button of a `console` block leave out prompts and output.
 COPY_JS = r"""
@@ -127,6 +133,7 @@ def build(pages: Pages) -> None:
     summary = [*map(entry, manual, manual.values()), "- [Packages, samples and deployment]()", *others]
     (book / "src/SUMMARY.md").write_text("\n".join(summary), "utf-8")
     (book / "copy.js").write_text(COPY_JS)
+    (book / "wide.css").write_text(WIDE_CSS)
     (book / "book.toml").write_text(BOOK)
     tools = subprocess.check_output([ROOT / "scripts/tool.sh", "mdbook"], text=True).strip()
     os.environ["PATH"] = tools + os.pathsep + os.environ["PATH"]
