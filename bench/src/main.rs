@@ -102,7 +102,7 @@ enum Command {
     /// Fill a mesh, and measure its nodes' recovery time and memory.
     Recover {
         /// Peers.
-        #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=1_000_000))]
+        #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(2..=1_000_000))]
         peers: u64,
         /// Entries of the log and of the audit trail.
         #[arg(long, default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1..=10_000_000))]

@@ -76,9 +76,8 @@ pub(super) fn measure_held(service: &Service, report: &mut Report) -> Result<()>
         connection.ask(&format!("/id/{number}"), 0).map(|()| connection)
     };
     let held = (0..HELD).map(hold).collect::<io::Result<Vec<_>>>()?;
-    let is_full = |metrics: String| metrics.contains(&format!("waiting_requests {HELD}"));
     wait_until(PATIENCE, "held requests", || {
-        get(proxy.admin, "/metrics").is_ok_and(is_full)
+        get(proxy.admin, "/metrics").is_ok_and(|metrics| waiting_requests(&metrics) == Some(HELD))
     })?;
     let memory = mebibytes(Usage::of(&[proxy.process.pid()])?.rss_bytes);
     report.note("memory with 10,000 held requests", format!("{memory:.0} MiB"));
@@ -91,6 +90,13 @@ pub(super) fn measure_held(service: &Service, report: &mut Report) -> Result<()>
         .filter(io::Result::is_err);
     report.check_zero("held requests that fail once there is an owner", failed.count());
     Ok(())
+}
+
+/// Returns the agent's gauge of waiting requests, whatever labels it has.
+fn waiting_requests(metrics: &str) -> Option<usize> {
+    let mut lines = metrics.lines();
+    let series = lines.find(|line| line.starts_with("meshkit_agent_waiting_requests"))?;
+    series.rsplit(' ').next()?.parse().ok()
 }
 
 fn check_memory(report: &mut Report, figure: &str, size: f64) {
