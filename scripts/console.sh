@@ -59,7 +59,7 @@ check)
     check_bundle
     ;;
 test) playwright test --project=tests "${@:2}" ;;
-bench | picture) playwright test --project="$1" ;;
+bench | picture) playwright test --project="$1" "${@:2}" ;;
 *)
     echo "console: expected build, check, test, bench or picture" >&2
     exit 2

@@ -8,7 +8,7 @@ on:
   workflow_call:
     inputs:
       long:
-        description: Run `./check long` instead of the usual steps
+        description: Run `./check long` with new seeds instead of the usual steps
         type: boolean
         default: false
 
@@ -56,5 +56,6 @@ jobs:
           restore-keys: meshkit-${{ runner.arch }}-
       - if: ${{ !inputs.long }}
         run: .ci/run
+      # A seed of its own makes every step run, with cases that no developer has tried.
       - if: ${{ inputs.long }}
-        run: .ci/run long
+        run: MESHKIT_LONG_SEED=$(date +%s) .ci/run long

@@ -1,4 +1,4 @@
-# Runs `./check long` on the default branch every night, and on request.
+# Runs `./check long` with new seeds on the default branch every night, and on request.
 name: nightly
 
 on:

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, closing, suppress
 from dataclasses import dataclass
 from http.client import HTTPConnection
+from itertools import cycle, islice
 from pathlib import Path
 from typing import Any
 
@@ -22,8 +23,20 @@ pytest.register_assert_rewrite("outage_site")
 HERE = Path(__file__).parent
 # Each test run has loopback addresses of its own.
 HOST = f"127.{os.getpid() >> 8 & 255 | 1}.{os.getpid() & 255}.1"
-# All services share 127.0.0.1, so runs that overlap begin at different ports.
-_ports = iter([20_000 + (os.getpid() * 997 + offset) % 12_000 for offset in range(12_000)])
+# Above the ports that the kernel hands out, and those of `meshkit-node dev --base-port 0`.
+PORT_BLOCKS = range(61_000, 65_500, 100)
+
+
+def _own_ports() -> Iterator[int]:
+    """Yields ports from a block that this process has claimed, because tests run side by side on 127.0.0.1."""
+    for first in cycle(PORT_BLOCKS):
+        with socket.socket(socket.AF_UNIX) as claim, suppress(OSError):
+            # An abstract socket has one holder, and ends with that process.
+            claim.bind(f"\0meshkit-test-ports-{first}")
+            yield from range(first, first + PORT_BLOCKS.step)
+
+
+_ports = _own_ports()
 
 
 def needs(name: str) -> pytest.MarkDecorator:
@@ -31,8 +44,8 @@ def needs(name: str) -> pytest.MarkDecorator:
 
 
 def free_port() -> int:
-    """Returns a port that is free on all addresses, below those that the kernel hands out."""
-    for port in _ports:
+    """Returns a port that is free on all addresses."""
+    for port in islice(_ports, PORT_BLOCKS.stop - PORT_BLOCKS.start):
         with socket.socket() as probe, suppress(OSError):
             probe.bind(("", port))
             return port

@@ -1,69 +1,11 @@
 # shellcheck shell=bash
-# The steps of `./check long`. Their seeds come from the commit, so each commit tries new ones and a failure repeats.
-#
-# - MESHKIT_LONG_SEED: the first seed, instead of the commit's.
-# - MESHKIT_LONG_SIZE: multiplies the amount of work (10).
+# The long steps of ./check. passes.sh gives them their seeds and their size.
 
-size=${MESHKIT_LONG_SIZE:-10}
-PROGRESS=$TARGET_DIR/long
 SIMULATOR=$TARGET_DIR/simulation/meshkit-chaos
 
-first_seed() {
-    local commit
-    if [[ -n ${MESHKIT_LONG_SEED:-} ]]; then
-        echo "$MESHKIT_LONG_SEED"
-    else
-        commit=$(git rev-parse HEAD) && echo $((16#${commit:0:7}))
-    fi
-}
-
-# Sets `seed`, and says how to repeat the running step.
-choose_seed() {
-    seed=$(first_seed)
-    printf 'repeat: '
-    echo "MESHKIT_LONG_SEED=$seed MESHKIT_LONG_SIZE=$size ./check $step" | tee "$log/$step.repeat"
-}
-
-# Prints a name for the working files: the commit, and a checksum of the uncommitted changes.
-code_name() {
-    local commit changes
-    commit=$(git rev-parse --short=12 HEAD)
-    changes=$({ git diff HEAD && git ls-files -z --others --exclude-standard | xargs -0r cat; } | cksum)
-    echo "$commit-${changes%% *}"
-}
-
-# The code is named before the build, so a later edit gets no credit. $PASSED-STEP holds the result of a step that has passed.
-if is_chosen "${LONG_STEPS[@]}"; then
-    CODE=$(code_name)
-    PASSED=$PROGRESS/passed-$CODE-$(first_seed)-$size
-    mkdir -p "$PROGRESS"
-fi
-
-# run_and_record STEP...: runs the chosen steps, and records their latest results for `resume`.
-run_and_record() {
-    local name
-    for name in "$@"; do
-        is_chosen "$name" || continue
-        run "$name"
-        grep "^$name"$'\t'ok "$log/results" >"$PASSED-$name" || true
-    done
-}
-
-# resume STEP...: runs the steps that have not yet passed. The others count as they did.
-resume() {
-    local name
-    for name in "$@"; do
-        if grep -s . "$PASSED-$name" >>"$log/results"; then
-            printf '\n== %s\npassed in an earlier run: ./check %s repeats it\n' "$name" "$name"
-        else
-            run_and_record "$name"
-        fi
-    done
-}
-
 # Builds the optimised simulator. Fails unless its seeds replay in the dev build, which its reports name.
-build_simulator() {
-    local arguments=(services --seed "$(first_seed)" --trace) trace=$log/$step.trace
+step_simulator() {
+    local arguments=(services --seed "$(first_seed "$step")" --trace) trace=$log/$step.trace
     cargo_build --profile simulation -p meshkit-chaos
     "$SIMULATOR" "${arguments[@]}" >"$trace" || true
     [[ -s $trace ]] || { echo "check: meshkit-chaos ${arguments[*]} printed nothing" >&2 && return 1; }
@@ -73,7 +15,6 @@ build_simulator() {
 
 # Fails unless a test or an invariant catches every planted bug. Each seed has its own deadline.
 step_plants() {
-    build_simulator
     check_tested_plants && "$SIMULATOR" plants --jobs "$(nproc)"
 }
 
@@ -82,21 +23,32 @@ check_tested_plants() {
     local plants plant test output
     plants=$("$PROGRAMS/meshkit-chaos" tested-plants) || return
     while read -r plant test; do
-        cargo_test --lib --test it -- --exact "$test" </dev/null || return
-        output=$(MESHKIT_PLANT=$plant limited cargo test --locked --workspace --lib --test it -- --exact "$test" \
-            </dev/null 2>&1) || true
+        compiled_test '.*' 'lib|it' --exact "$test" || return
+        output=$(MESHKIT_PLANT=$plant run_compiled '.*' 'lib|it' --exact "$test" 2>&1) || true
         grep -qxF "test $test ... FAILED" <<<"$output" || { echo "check: $test missed $plant" >&2 && return 1; }
         echo "$test caught $plant"
     done <<<"$plants"
 }
 
 # The simulation's other fixed seeds.
-step_seeds() { cargo_test --test simulation long::; }
+step_seeds() { compiled_test meshkit-chaos simulation long::; }
+
+# Prints the name of each test inside a `proptest!` block, after the `::` that precedes it in a test's path.
+# shellcheck disable=SC2016 # awk expands them.
+property_tests() {
+    git grep --untracked -lz 'proptest! {' -- '*.rs' | xargs -0 awk '
+        /^ *proptest! \{$/ { block_end = $0; sub(/proptest! \{/, "}", block_end) }
+        $0 == block_end { block_end = "no line" }
+        block_end ~ /\}$/ && $1 == "fn" { sub(/\(.*/, "", $2); print "::" $2 }'
+}
 
 # The property tests, with other cases.
 step_properties() {
+    local names
     choose_seed
-    PROPTEST_RNG_SEED=$seed cargo_test --lib --test it -- --skip "$SDK_COMPARISON"
+    mapfile -t names < <(property_tests)
+    [[ ${#names[@]} -gt 0 ]] || { echo "check: cannot find the property tests" >&2 && return 1; }
+    PROPTEST_RNG_SEED=$seed compiled_test '.*' 'lib|it' "${names[@]}"
 }
 
 step_fuzz() {
@@ -107,8 +59,8 @@ step_fuzz() {
 # Runs new seeds of all scenarios. Its record lets it continue after an interruption.
 step_campaign() {
     choose_seed
-    build_simulator
-    "$SIMULATOR" campaign --record "$PROGRESS/seeds-$seed.tsv" --commit "$CODE" --from "$seed" \
+    mkdir -p "$PROGRESS"
+    "$SIMULATOR" campaign --record "$PROGRESS/seeds-$seed.tsv" --code "$(inputs_checksum "$step")" --from "$seed" \
         --count $((size * 50)) --minutes $((size * 10)) --jobs "$(nproc)"
 }
 
@@ -135,20 +87,13 @@ step_elastic() {
 }
 
 # Runs services with the habits of real servers under agents, on a store that checks no tokens.
-# The agent of 0.3.0 is the control: it must lose updates.
+# One misconfigured service is the control: the run fails unless it loses updates.
 step_habits() {
-    local out=$TARGET_DIR/live-habits failed=0 run
-    needs namespaces released sdk
+    needs namespaces sdk
     choose_seed
-    rm -rf "$out"
-    run=("$PROGRAMS/meshkit-jepsen-style-tests" run --workloads habits --seed "$seed")
-    limited "${run[@]}" --seconds $((size * 18)) --out "$out/current" || failed=1
-    limited "${run[@]}" --seconds 60 --released-agents --out "$out/released" >/dev/null || true
-    if ! grep '^VIOLATION *no lost update' "$out/released/verdict.txt" | sed -n '1s/^VIOLATION/control  /p' | grep .; then
-        echo "check: the agent of 0.3.0 lost no update; see $out/released" >&2
-        failed=$((failed + 1))
-    fi
-    conclude $((failed > 0)) $((2 - failed)) "$failed"
+    rm -rf "$TARGET_DIR/live-habits"
+    limited "$PROGRAMS/meshkit-jepsen-style-tests" run --workloads habits --seed "$seed" --seconds $((size * 18)) \
+        --out "$TARGET_DIR/live-habits"
 }
 
 # Restores the mesh from backups while shards split and merge, on built programs.
@@ -189,14 +134,17 @@ step_differences() {
 step_contract() {
     needs contract
     choose_seed
-    MESHKIT_CONTRACT_SEED=$seed MESHKIT_CONTRACT_EXAMPLES=$((size * 3)) cargo_test --test e2e "$CONTRACT_TEST"
+    MESHKIT_CONTRACT_SEED=$seed MESHKIT_CONTRACT_EXAMPLES=$((size * 3)) compiled_test meshkit-e2e e2e "$CONTRACT_TEST"
 }
 
 # Upgrades from the latest release under load, rolls back, and upgrades again.
-step_upgrade() { cargo_test --test e2e "$UPGRADE_TEST"; }
+step_upgrade() { compiled_test meshkit-e2e e2e "$UPGRADE_TEST"; }
 
 # Isolates a hot key in a new fleet, with default settings.
-step_hotkey() { cargo_test --test e2e "$HOT_KEY_TEST"; }
+step_hotkey() { compiled_test meshkit-e2e e2e "$HOT_KEY_TEST"; }
+
+# Calls every verb over REST and gRPC, each on HTTP/2 and HTTP/3.
+step_wires() { compiled_test meshkit-e2e e2e "$WIRES_TEST"; }
 
 # Packages the built programs, and runs the quick start from the unpacked files.
 step_packages() {

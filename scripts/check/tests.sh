@@ -3,37 +3,72 @@
 
 PROGRAMS=$TARGET_DIR/debug
 PATH_WITHOUT_NEEDS=$PATH
+# Tests that mostly wait run on more threads than there are cores.
+WAITING_THREADS=${MESHKIT_TEST_THREADS:-$((2 * $(nproc)))}
 # These unit tests need Python, so they have a step of their own.
 SDK_COMPARISON=peer::tests::python::
 # Each of these end-to-end tests takes a core for over a minute, so `./check long` runs it.
 CONTRACT_TEST=docs::openapi::
 UPGRADE_TEST=release::upgrade::rolling_upgrade_
 HOT_KEY_TEST=services::elastic::hot_key_is_isolated_and_shared_with_the_default_
+WIRES_TEST=transport::verbs::every_verb_over_every_wire
 
 step_build() {
     build_programs
 }
 
-# Compiles all tests in one cargo command, which keeps every core busy.
+# Compiles all tests in one cargo command, which keeps every core busy. Lists them as "CRATE FOLDER TARGET PROGRAM".
 step_compile() {
-    on_huge_pages cargo test --locked --workspace --no-run
+    on_huge_pages cargo test --locked --workspace --no-run --message-format json-render-diagnostics >"$log/artifacts"
+    awk -f scripts/check/test-programs.awk "$log/artifacts" >"$log/test-programs"
 }
 
+# Only tidy's own few dependencies are compiled for it.
 step_tidy() { cargo_test --test tidy && tests/tidy/check_summary.sh; }
-step_test() { cargo_test --lib --bins --test it -- --skip "$SDK_COMPARISON"; }
 step_doctests() { cargo_test --doc; }
-step_simulation() { cargo_test --test simulation -- --skip long::; }
 
-# Tests that start programs mostly wait, so they run on more threads than there are cores.
-step_e2e() {
-    cargo_test --test e2e -- --test-threads "${MESHKIT_TEST_THREADS:-$((2 * $(nproc)))}" \
-        --skip "$CONTRACT_TEST" --skip "$UPGRADE_TEST" --skip "$HOT_KEY_TEST"
+# step_test CRATE
+step_test() {
+    local threads=$WAITING_THREADS
+    if is_among "$step" "${COMPUTING_CRATES[@]}"; then threads=$(nproc); fi
+    compiled_test "meshkit-$1" 'lib|bin|it' --test-threads "$threads" --skip "$SDK_COMPARISON"
 }
 
-# cargo_test ARGUMENT...: runs Rust tests, and counts them. An ignored test counts as skipped.
-cargo_test() {
+step_simulation() { compiled_test meshkit-chaos simulation --skip long::; }
+
+# step_e2e SUBJECT
+step_e2e() {
+    local names
+    # A filter would also match the subject's name inside another subject.
+    mapfile -t names < <(run_compiled meshkit-e2e e2e --list | sed -n "s/^\($1::.*\): test$/\1/p" |
+        grep -vE "^($CONTRACT_TEST|$UPGRADE_TEST|$HOT_KEY_TEST|$WIRES_TEST)")
+    [[ ${#names[@]} -gt 0 ]] || { echo "check: tests/e2e/$1 has no tests" >&2 && return 1; }
+    compiled_test meshkit-e2e e2e --test-threads "$WAITING_THREADS" --exact "${names[@]}"
+}
+
+# run_compiled CRATES TARGETS ARGUMENT...: runs test programs as `cargo test` would, but without waiting for cargo's lock.
+# CRATES and TARGETS are regular expressions. A target is `lib`, `bin` or the name of an integration test.
+run_compiled() {
+    local code=0 crate folder target program
+    while IFS=$'\t' read -r crate folder target program; do
+        [[ $crate =~ ^($1)$ && $target =~ ^($2)$ ]] || continue
+        # cargo-results.awk reads this line.
+        if is_among "$target" lib bin; then echo "     Running unittests ($program)"; else echo "     Running tests ($program)"; fi
+        (cd "$folder" && PROPTEST_RNG_SEED=${PROPTEST_RNG_SEED:-1} limited "$program" "${@:3}" </dev/null) || code=$?
+    done <"$log/test-programs"
+    return "$code"
+}
+
+# compiled_test CRATES TARGETS ARGUMENT...: runs and counts tests that the step `compile` has built.
+compiled_test() { count_rust run_compiled "$@"; }
+
+# cargo_test ARGUMENT...: builds, runs and counts tests.
+cargo_test() { count_rust limited cargo test --locked --workspace --no-fail-fast --color never "$@"; }
+
+# count_rust COMMAND...: runs a command that prints what `cargo test` does, and counts its tests. An ignored test counts as skipped.
+count_rust() {
     local code=0 output=$log/$step.output passed failed name why target filter
-    limited cargo test --locked --workspace --no-fail-fast --color never "$@" 2>&1 | tee "$output" || code=$?
+    "$@" 2>&1 | tee "$output" || code=$?
     {
         read -r passed failed
         while IFS=$'\t' read -r name target why; do
@@ -71,12 +106,12 @@ conclude() {
 }
 
 # The tests of the Python package.
-step_pytest() { pytest_in api/python; }
+step_pytest() { pytest_side_by_side api/python; }
 
 # Runs `mesh agent` and `mesh proxy` with real services.
 step_agent() {
     list_missing typescript isolation mounts released
-    pytest_in agent/tests
+    pytest_side_by_side agent/tests
 }
 
 # Kills a service under a real Prometheus. `./check long` runs the other outages.
@@ -95,6 +130,9 @@ pytest_in() {
     needs sdk
     count_pytest scripts/python.sh -m pytest "$1"
 }
+
+# Runs tests in several processes, each with its own mesh and its own ports.
+pytest_side_by_side() { PYTEST_ADDOPTS="--numprocesses $WAITING_THREADS --dist worksteal --durations 20" pytest_in "$1"; }
 
 # count_pytest COMMAND... TESTS: runs a command that takes pytest's options, and counts its tests.
 count_pytest() {
@@ -115,7 +153,7 @@ count_pytest() {
 # Plays generated traces in the Rust and the Python SDK, and compares their decisions.
 step_sdks() {
     needs sdk
-    cargo_test --lib "$SDK_COMPARISON"
+    compiled_test meshkit-api-client lib "$SDK_COMPARISON"
 }
 
 # Splits and merges shards under traffic, kills and elections. `./check long` makes more of them.

@@ -41,6 +41,9 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("bench", &["api/client", "tests/harness"]),
 ];
 
+/// The tables of a manifest that name what a crate needs without its tests.
+pub const BUILD_TABLES: [&str; 2] = ["dependencies", "build-dependencies"];
+
 /// Only these manifests may name openraft or rocksdb.
 const STORAGE: [&str; 2] = ["raft/Cargo.toml", "raft/rocksdb/Cargo.toml"];
 
@@ -52,7 +55,7 @@ fn package_of(folder: &str) -> String {
 }
 
 /// Returns `raft-rocksdb` for `raft/rocksdb`, and `harness` for `tests/harness`.
-fn short_name(folder: &str) -> String {
+pub fn short_name(folder: &str) -> String {
     folder.trim_start_matches("tests/").replace('/', "-")
 }
 
@@ -75,9 +78,22 @@ fn allowed(folder: &str) -> BTreeSet<&'static str> {
 
 /// Returns the package names of a manifest's dependencies, without dev-dependencies.
 fn dependencies(manifest: &File, aliases: &BTreeMap<String, String>) -> Vec<String> {
+    packages_in(manifest, &BUILD_TABLES, aliases)
+}
+
+/// Returns the folders of the workspace's crates that these tables of a manifest name.
+pub fn crates_in(manifest: &File, table_names: &[&str]) -> Vec<&'static str> {
+    let packages = packages_in(manifest, table_names, &aliases());
+    let folders = ARROWS.iter().map(|(folder, _)| *folder);
+    folders
+        .filter(|folder| packages.contains(&package_of(folder)))
+        .collect()
+}
+
+fn packages_in(manifest: &File, table_names: &[&str], aliases: &BTreeMap<String, String>) -> Vec<String> {
     let parsed: toml::Table = manifest.text.parse().unwrap();
     let mut tables = Vec::new();
-    for table in ["dependencies", "build-dependencies"] {
+    for &table in table_names {
         tables.extend(parsed.get(table));
         for target in parsed
             .get("target")

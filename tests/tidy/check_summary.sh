@@ -3,7 +3,7 @@
 set -euo pipefail
 cd -- "$(dirname -- "${BASH_SOURCE[0]}")/../.."
 unset "${!MESHKIT_@}" PROPTEST_RNG_SEED
-TARGET_DIR=target is_parallel=no
+TARGET_DIR=target LONG_STEPS=()
 . scripts/check/steps.sh
 . scripts/check/tests.sh
 
@@ -26,7 +26,7 @@ cat >"$log/e2e.rs" <<'END'
 END
 cargo generate-lockfile --quiet --offline --manifest-path "$log/Cargo.toml"
 
-is_chosen() { true; }
+chosen=(rust python other)
 step_rust() { PROPTEST_RNG_SEED=7 cargo_test --manifest-path "$log/Cargo.toml" --target-dir "$log/target" --tests; }
 step_python() {
     limited() { printf '%s\n' 'PASSED a.py::one' 'FAILED a.py::two[x y] - assert 1 - 1' 'ERROR a.py::two[x y]' && false; }

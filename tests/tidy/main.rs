@@ -7,10 +7,12 @@
 mod alerts;
 mod arrows;
 mod banned;
+mod changed;
 mod circles;
 mod dashboards;
 mod doc_paths;
 mod imports;
+mod inputs;
 mod plain_english;
 mod plants;
 mod promql;

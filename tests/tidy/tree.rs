@@ -44,6 +44,10 @@ impl Tree {
         Self { root }
     }
 
+    pub fn root(&self) -> &Path {
+        &self.root
+    }
+
     pub fn sources(&self) -> Vec<File> {
         let files = self.files(|path| path.extension().is_some_and(|extension| extension == "rs"));
         assert!(files.len() > 100, "only {} source files were found", files.len());

@@ -33,11 +33,21 @@ use http::header;
 use proto::v1::{CordonPeerRequest, PatchPeerRequest};
 use serde_json::{Value, json};
 
-/// Runs every verb over REST and gRPC, on HTTP/2 and HTTP/3. The cases are success, each
-/// missing scope, stale ETag, replayed key, failed precondition and dry run. Checks the audit record of each. HTTP/3
-/// calls have no TCP route, and must be counted as HTTP/3.
+/// Two wires are enough to use each protocol and each transport.
+#[test]
+fn every_verb_over_rest_on_http2_and_grpc_on_http3() {
+    run_every_verb(&[Wire::H2, Wire::GrpcH3]);
+}
+
+/// This takes a core for a minute, so only `./check wires` runs it.
 #[test]
 fn every_verb_over_every_wire() {
+    run_every_verb(&[Wire::H2, Wire::Grpc, Wire::H3, Wire::GrpcH3]);
+}
+
+/// Runs every verb over these wires. The cases are success, each missing scope, stale ETag, replayed key, failed
+/// precondition and dry run. Checks the audit record of each. HTTP/3 calls have no TCP route, and must be counted as HTTP/3.
+fn run_every_verb(wires: &[Wire]) {
     // Long enough for a drain to be still running when a case uses it.
     let mut mesh = Mesh::start(stable_leader_with_drains(Duration::from_secs(5))).unwrap();
     let full = follower(&mesh);
@@ -57,7 +67,7 @@ fn every_verb_over_every_wire() {
         "rebalance.mode": "off", "rebalance.newcomers": "off",
     });
     admin(&mesh).call("PatchConfig", json!({ "settings": settings })).ok();
-    driver::run(&environment::World::new(&mesh, full));
+    driver::run(&environment::World::new(&mesh, full), wires);
     verify_audit(&mesh);
     agreed(&mesh);
     mesh.stop().unwrap();

@@ -16,7 +16,7 @@ use proto::{
 };
 
 use super::{
-    environment::{Ask, CallResult, PEOPLE, Trail, WIRES, World},
+    environment::{Ask, CallResult, PEOPLE, Trail, World},
     rows::{self, Case, Noted, Row, Rule, Trails},
 };
 
@@ -72,8 +72,8 @@ fn complete(method: &Method, row: &Row) {
     }
 }
 
-/// Runs every case of every verb. Cases that conflict run one after the other.
-pub fn run(world: &World<'_>) {
+/// Runs every case of every verb over these wires. Cases that conflict run one after the other.
+pub fn run(world: &World<'_>, wires: &[Wire]) {
     let table = rows::all();
     table_is_whole(&table);
     let (streams, others): (Vec<_>, Vec<_>) = table
@@ -86,20 +86,20 @@ pub fn run(world: &World<'_>) {
     let (changing, reading): (Vec<_>, Vec<_>) = others.into_iter().partition(|row| method(row.rpc).mutation);
     thread::scope(|scope| {
         for row in &streams {
-            for wire in WIRES {
+            for &wire in wires {
                 scope.spawn(move || try_case(world, || success(world, row, wire)));
             }
         }
         for lane in [nodes, changing, reading] {
             scope.spawn(move || {
                 for row in lane {
-                    for wire in WIRES {
+                    for &wire in wires {
                         cases(world, row, wire);
                     }
                 }
             });
         }
-        scope.spawn(|| scopes(world, &table));
+        scope.spawn(|| scopes(world, &table, wires));
     });
     for check in [
         World::refusals_are_there,
@@ -337,10 +337,10 @@ fn measured(of: &str, came: &CallResult) {
 }
 
 /// Calls each verb without a credential, and at every node with each scope that is too low.
-fn scopes(world: &World<'_>, table: &[Row]) {
+fn scopes(world: &World<'_>, table: &[Row], wires: &[Wire]) {
     let mut asked = Vec::new();
     for row in table {
-        for wire in WIRES {
+        for &wire in wires {
             let anonymous = Ask {
                 who: None,
                 ..lacking(row, "read")

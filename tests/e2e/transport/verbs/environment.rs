@@ -28,9 +28,6 @@ use super::{
 };
 use crate::transport::udp_relay::UdpOnly;
 
-/// Both forms of the API over both versions of HTTP.
-pub const WIRES: [Wire; 4] = [Wire::H2, Wire::Grpc, Wire::H3, Wire::GrpcH3];
-
 /// The principals, each with its highest scope.
 pub const PEOPLE: [(&str, &str); 4] = [
     ("read", "mesh.read"),
