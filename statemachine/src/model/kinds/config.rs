@@ -244,15 +244,15 @@ settings! {
         rebalance_mode: "rebalance.mode", Mode, 1 in 0..=2,
             "Plans for load: off makes none, propose waits for an operator, auto starts them.";
         rebalance_newcomers: "rebalance.newcomers", Mode, 2 in 0..=2,
-            "Plans that give new and returned peers their share of the shards: off, propose or auto.";
+            "Plans that fill new and returned peers: off, propose or auto.";
         rebalance_trigger_percent: "rebalance.trigger", Percent, 20 in 5..=100,
-            "The threshold: a peer this far from its fair share is overloaded or underloaded; above `rebalance.band`.";
+            "The distance from its fair share at which a peer's hold time starts; above `rebalance.band`.";
         rebalance_band_percent: "rebalance.band", Percent, 10 in 2..=50,
-            "The target range: a peer this close to its fair share is balanced.";
+            "The distance from its fair share within which a peer is balanced.";
         rebalance_hold_ms: "rebalance.hold", Milliseconds, 600_000 in 30_000..=86_400_000,
-            "The time for which a peer must stay beyond the threshold before a plan is made for it.";
+            "The time that a peer stays beyond the trigger before a plan is made for it.";
         rebalance_urgent_percent: "rebalance.urgent", Percent, 100 in 20..=1_000,
-            "The excess over its fair share at which a peer gets a plan after 30 seconds instead of `rebalance.hold`.";
+            "The excess over its fair share at which a peer's hold time is only 30 seconds.";
         rebalance_gain_permille: "rebalance.gain", Permille, 5 in 0..=100,
             "The least improvement that justifies a move, as a part of the source's share.";
         rebalance_plan_moves: "rebalance.plan_moves", Count, 200 in 1..=5_000,
@@ -278,7 +278,7 @@ settings! {
         rebalance_weight_errors: "rebalance.weight.errors", Count, 100 in 0..=1_000,
             "The weight with which a high `errors_permille` lowers a peer's share.";
         replication_hold_ms: "replication.hold", Milliseconds, 86_400_000 in 0..=2_592_000_000,
-            "The time for which history is kept for a passive cluster that is away.";
+            "The time for which history is held for a passive cluster that is away.";
         replication_bandwidth: "replication.bandwidth", Count, 33_554_432 in 65_536..=10_737_418_240,
             "The most bytes per second that replication sends to each passive cluster.";
         failover_lag_max_ms: "failover.lag_max", Milliseconds, 5_000 in 100..=600_000,
