@@ -10,7 +10,6 @@ BENCHMARKS=(
     'plan --peers 2 --namespaces 1 --shards 1'
     'rebalance --peers 20 --namespaces 1 --seconds 1'
     'recover --peers 2 --entries 1'
-    'recovery --rounds 1'
     'regions --nodes 1 --failovers 1 --rate 10 --clients 1 --meshes 1 --seconds 1'
     'scale --peers 1 --shards 1 --owners 2 --factor 2 --seconds 1'
     'service --shards 1 --joins 1 --shards-per-member 1'
@@ -18,18 +17,20 @@ BENCHMARKS=(
     'transports --clients 1 --rounds 1 --seconds 1'
     'watchers --connections 1 --event-connections 1 --streams 1 --events 1'
 )
+# This one waits for leases for ten minutes, so it runs beside the others.
+WAITING_BENCHMARK=(recovery --rounds 1)
 
 # Fails if meshkit-bench has a benchmark that the list lacks.
 check_all_are_listed() {
     diff <("$PROGRAMS/meshkit-bench" --help | sed -nE '/^Commands:/,/^$/s/^  ([a-z]+) .*/\1/p' | grep -vx help | sort) \
-        <(printf '%s\n' "${BENCHMARKS[@]%% *}") && return
+        <(printf '%s\n' "${BENCHMARKS[@]%% *}" "${WAITING_BENCHMARK[0]}" | sort) && return
     echo "check: the list in scripts/check/benchmarks.sh differs from the commands of meshkit-bench" >&2
     return 1
 }
 
-# ends_with_table COMMAND...: succeeds if a benchmark has measured, and has printed its table.
+# ends_with_table PROGRAM NAME ARGUMENT...: succeeds if a benchmark has measured, and has printed its table.
 ends_with_table() {
-    local code=0 output=$log/$step.output
+    local code=0 output=$log/$step-$2.output
     limited "$@" | tee "$output" || code=$?
     # Exit code 1 means that a figure has missed its limit.
     [[ $code -le 1 ]] && grep -qE '^\|.*[0-9].*\|$' "$output"
@@ -51,6 +52,7 @@ step_benchmarks() {
     needs etcd nginx sdk console chromium
     check_all_are_listed
 
+    count_benchmark ends_with_table "$PROGRAMS/meshkit-bench" "${WAITING_BENCHMARK[@]}" &>"$log/$step.waiting" &
     for benchmark in "${BENCHMARKS[@]}"; do
         read -ra arguments <<<"$benchmark"
         count_benchmark ends_with_table "$PROGRAMS/meshkit-bench" "${arguments[@]}"
@@ -59,4 +61,7 @@ step_benchmarks() {
     # These two have one size, and fail by their exit code.
     count_benchmark limited scripts/python.sh bench/python/router_speed.py
     count_benchmark limited scripts/console.sh bench --grep-invert targets
+
+    wait
+    cat "$log/$step.waiting"
 }
