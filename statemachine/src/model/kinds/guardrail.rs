@@ -1,4 +1,4 @@
-//! Rules that keep shards from moving. Only numbers are stored, so any release may change the sentences.
+//! Rules that keep shards from moving. Only numbers are stored, but audit records show the sentences, so released ones stay.
 
 use serde::{Deserialize, Serialize};
 use statemachine_rules::range::format_hash;
@@ -77,19 +77,19 @@ rules! {
         "automatic plans for load are turned off",
         "run `mesh shards rebalance plan`, or set `rebalance.mode` to propose or auto";
     NewcomersOff: "newcomers", Words("off", "propose or auto"),
-        "peers that join or return do not get shards automatically",
+        "peers that join or return are not filled automatically",
         "run `mesh shards rebalance plan`, or set `rebalance.newcomers` to auto";
     Trigger: "trigger", Percent,
-        "{peer} is {measured} away from its share, and the threshold is {limit}",
+        "{peer} is {measured} away from its share, and the trigger is {limit}",
         "run `mesh shards rebalance plan`, or lower `rebalance.trigger`";
     Hold: "hold", Millis,
-        "{peer} has not been beyond the threshold for long enough: the imbalance must last {limit}",
+        "{peer} has not been beyond the trigger for long enough: the hold time is {limit}",
         "wait, or run `mesh shards rebalance plan` to plan now";
     Rest: "rest", Millis,
-        "the last plan ended recently, and the cooldown between plans is {limit}",
+        "the last plan ended recently, and the rest between plans is {limit}",
         "wait, or run `mesh shards rebalance plan` to plan now";
     IncidentRest: "incident_rest", Millis,
-        "the last incident ended recently, and the cooldown after an incident is {limit}",
+        "the last incident ended recently, and the rest after an incident is {limit}",
         "wait, or run `mesh shards rebalance plan` to plan now";
     Ramp: "ramp", Millis,
         "{peer} joined {measured} ago, and its share grows for {limit}",
@@ -150,7 +150,7 @@ rules! {
         "wait for its operation to end";
     NamespaceTrigger: "namespace_trigger", Percent,
         "{peer} is {measured} away from its share, and {namespace} tolerates {limit}",
-        "lower `trigger` and `band` in the namespace's policy";
+        "lower the trigger and the band in the namespace's policy";
     Window: "window", Words("closed", "open"),
         "the maintenance window of {namespace} is closed",
         "wait for the window, or change it in the namespace's policy";
@@ -175,7 +175,7 @@ rules! {
         "spread the shard's keys, or add a peer with more capacity";
     Gain: "gain", Permille,
         "the best move for {peer} gains {measured} of its share, and a move has to gain {limit}",
-        "lower `rebalance.gain`; if the shards are too large for the target range, widen `rebalance.band`";
+        "lower `rebalance.gain`; if the shards are too large for the band, widen `rebalance.band`";
     MovedOn: "moved_on", Count,
         "shards of {namespace} that changed after the plan moved them and do not return to {peer}: {measured}",
         "move them with `mesh shards move`";
@@ -246,7 +246,7 @@ rules! {
         "wait for the next splits";
     // A newcomer's first fill waits. These rules appear only in explanations.
     CrashLoop: "crash_loop", Millis,
-        "earlier processes of {peer} kept dying, so it gets its share once it has run for {limit}",
+        "earlier processes of {peer} kept dying, so it is filled once it has run for {limit}",
         "wait, and read the log of the process that crashed";
     Deploy: "deploy", Millis,
         "a peer of its service has just stopped, so {peer} waits up to {limit} for the shards of the next one",

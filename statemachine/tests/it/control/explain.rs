@@ -39,7 +39,7 @@ fn hold_is_explained_with_the_time_at_which_the_plan_comes() {
         (sim.owned(0) * 1_000 + 16_000, 23_200)
     );
     assert!(
-        explanation.moves > 0 && explanation.summary.contains("the imbalance must last 10m"),
+        explanation.moves > 0 && explanation.summary.contains("the hold time is 10m"),
         "{explanation:?}"
     );
     sim.until_state(HOUR, PlanPending);
