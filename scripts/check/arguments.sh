@@ -20,10 +20,9 @@ list_steps() {
 
 # choose_changed [COMMIT]
 choose_changed() {
-    local base affected name
+    local affected name
     [[ $# -le 1 ]] || usage_error "cannot check the work since several commits: name one, or none for the upstream branch"
-    base=$(base_of "${1:-}")
-    affected_since "$base" >"$log/affected"
+    affected_since "${1:-$(default_base)}" >"$log/affected"
     mapfile -t affected <"$log/affected"
 
     for name in "${QUICK_STEPS[@]}"; do
@@ -32,7 +31,6 @@ choose_changed() {
     for name in "${LONG_STEPS[@]}"; do
         if is_among "$name" "${affected[@]}"; then affected_long+=("$name"); fi
     done
-    [[ ${#affected[@]} -gt 0 ]] || echo "check: nothing has changed since ${base:0:8}" >&2
 }
 
 # choose_named NAME...: chooses steps and groups of steps.
@@ -41,6 +39,7 @@ choose_named() {
     for name in "$@"; do
         case $name in
         long) chosen+=("${LONG_STEPS[@]}") reuses_passes=yes ;;
+        changed) usage_error "cannot combine changed with other steps: run ./check changed [COMMIT] on its own" ;;
         test) chosen+=("${CRATE_TESTS[@]}") ;;
         e2e) chosen+=("${END_TO_END_TESTS[@]}") ;;
         *)
@@ -59,6 +58,7 @@ read_arguments() {
         case $argument in
         -h | --help) sed -n '2,/^set/s/^# \{0,1\}//p' check && exit 0 ;;
         --list) only_lists=yes ;;
+        -*) usage_error "cannot use the option '$argument': there are only --list and --help" ;;
         *) words+=("$argument") ;;
         esac
     done

@@ -3,7 +3,7 @@
 #   awk -f inputs.awk inputs.txt PATHS
 #
 # Each line of PATHS ends with a path, after a tab if it has other text. Prints "STEP<tab>LINE" for each step that the
-# path can affect.
+# path can affect. With `-v names_unlisted=yes`, it also tells the user of each path that is on no list.
 
 # Returns the regular expression for a pattern, in which * matches any text.
 function expression(pattern) {
@@ -62,6 +62,8 @@ NR == FNR {
         affected = affected steps_of[entry]
         if (entry !~ /^\*/) is_listed = 1
     }
+
+    if (!is_listed && names_unlisted) print "check: " path " is on no list of inputs, so it can affect all steps" >"/dev/stderr"
 
     for (step = 1; step <= step_count; step++) {
         if (!is_listed || index(affected " ", " " steps[step] " ")) print steps[step] "\t" $0

@@ -11,24 +11,31 @@ with_working_files() {
     GIT_INDEX_FILE=$index git -c core.quotePath=false "$@"
 }
 
-# Reads lines that end with a path. Prints "STEP<tab>LINE" for each step that the path can affect.
-with_steps() { awk -f scripts/check/inputs.awk scripts/check/inputs.txt -; }
+# with_steps [AWK_OPTION...]: reads lines that end with a path. Prints "STEP<tab>LINE" for each step that the path can affect.
+with_steps() { awk "$@" -f scripts/check/inputs.awk scripts/check/inputs.txt -; }
 
-# base_of [COMMIT]: prints the commit at which the work began: where HEAD left that commit, or its upstream branch.
-base_of() {
-    local since=${1:-@\{upstream\}}
-    if [[ -z ${1:-} ]] && ! git rev-parse --verify --quiet "$since" &>/dev/null; then
-        echo "check: this branch has no upstream, so only uncommitted changes count; to include commits, run ./check changed COMMIT" >&2
-        since=HEAD
-    fi
-    git merge-base --end-of-options "$since" HEAD 2>/dev/null && return
-    echo "check: cannot find the work since '$since': name a commit or a branch that shares history with HEAD" >&2
-    return 2
+# Prints the branch from which the work began: the upstream branch, or else the main branch.
+default_base() {
+    local name
+    for name in '@{upstream}' origin/HEAD main; do
+        git rev-parse --verify --quiet --abbrev-ref "$name" 2>/dev/null && return
+    done
+    echo HEAD
 }
 
-# affected_since BASE: prints the steps that the commits and the uncommitted changes since BASE can affect.
+# affected_since NAME: prints the steps that the commits and the uncommitted changes since a commit or branch can affect.
+# Commits that only the other branch has do not count.
 affected_since() {
-    with_working_files diff-index --cached --no-renames --name-only "$1" -- | with_steps | cut -f 1 | sort -u
+    local base
+    if ! base=$(git merge-base --end-of-options "$1" HEAD 2>/dev/null); then
+        echo "check: cannot find the work since '$1': name a commit or a branch that shares history with HEAD." \
+            "A shallow clone needs git fetch --unshallow." >&2
+        return 2
+    fi
+
+    with_working_files diff-index --cached --no-renames --name-only "$base" -- >"$log/changed"
+    echo "check: files that have changed since $1 (${base:0:8}): $(wc -l <"$log/changed")" >&2
+    with_steps -v names_unlisted=yes <"$log/changed" | cut -f 1 | sort -u
 }
 
 # Notes the content of each step's inputs, so that a later edit does not change their checksums.

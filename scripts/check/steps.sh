@@ -22,7 +22,7 @@ stop_trees() {
 }
 
 # is_among WORD OTHER...: succeeds if the word is one of the others.
-is_among() { [[ " ${*:2} " == *" $1 "* ]]; }
+is_among() { [[ $1 != *" "* && " ${*:2} " == *" $1 "* ]]; }
 
 # is_chosen STEP...: succeeds if one of these steps belongs to this run.
 is_chosen() {

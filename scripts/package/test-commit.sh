@@ -5,6 +5,9 @@
 set -euo pipefail
 scripts=$(cd -- "$(dirname -- "${BASH_SOURCE[0]}")/.." && pwd)
 trap 'echo "packages: failed: $BASH_COMMAND" >&2' ERR
+# Under a git hook, these variables would make the test commit to the developer's repository.
+# shellcheck disable=SC2046 # It prints one name in each line.
+unset $(git rev-parse --local-env-vars)
 mkdir -p "$1"
 cd -- "$1"
 

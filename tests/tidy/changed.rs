@@ -104,6 +104,15 @@ fn file_that_is_moved_counts_at_its_old_place_too() {
 }
 
 #[test]
+fn branch_without_an_upstream_counts_its_commits_since_main() {
+    let repository = Repository::new();
+    repository.shell("git branch --unset-upstream");
+    repository.edit(RAFT);
+    repository.commit();
+    assert!(repository.has_changed("test-raft"));
+}
+
+#[test]
 fn work_on_the_upstream_branch_does_not_count() {
     let repository = Repository::new();
     repository.shell("git checkout -q main");

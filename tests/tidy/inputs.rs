@@ -20,6 +20,14 @@ const LISTS: &str = "scripts/check/inputs.txt";
 /// `mesh` and the end-to-end tests contain these crates, but run them only for a test that has one of [`AGENT_SIGNS`].
 const AGENT_CRATES: [&str; 2] = ["agent", "api/meshkit"];
 const AGENT_SIGNS: [&str; 3] = ["\"agent\"", "\"proxy\"", "use meshkit::"];
+/// A test that has this text starts another program, which is built from this file.
+const PROGRAM_SIGNS: [(&str, &str); 5] = [
+    ("Fleet::start", "tests/fleet/src/lib.rs"),
+    ("\"--peers\"", "tests/fleet/src/lib.rs"),
+    ("\"meshkit-sample-lease\"", "samples/lease/src/main.rs"),
+    ("\"meshkit-sample-scorer\"", "samples/scorer/src/main.rs"),
+    ("\"examples/peer\"", "api/client/examples/peer.rs"),
+];
 /// The folders in which Python tests find the modules that they import, besides their own.
 const SHARED_PYTHON: &str = "api/python/tests";
 
@@ -146,6 +154,12 @@ impl Workspace {
         let text = if is_test { &file.text } else { without_tests(&file.text) };
 
         let mut candidates = Vec::new();
+        if file.path.starts_with("tests/e2e/") || file.path.starts_with("console/") {
+            let programs = PROGRAM_SIGNS.iter().filter(|(sign, _)| text.contains(sign));
+            candidates.extend(programs.map(|(_, source)| (*source).to_owned()));
+            candidates.extend(imported_test_modules(file));
+        }
+
         for line in text.lines().map(str::trim).filter(|line| !line.starts_with("//")) {
             let is_included = ["include_str!", "include_bytes!", "#[path"]
                 .iter()
@@ -173,9 +187,34 @@ impl Workspace {
     }
 }
 
+/// Returns the files that the `use` statements of an end-to-end test may name, in its own subject or in another.
+fn imported_test_modules(file: &File) -> Vec<String> {
+    let own_subject = file.path.split('/').nth(2).unwrap_or_default();
+    let mut candidates = Vec::new();
+    for statement in file
+        .text
+        .split("\nuse ")
+        .skip(1)
+        .filter_map(|rest| rest.split(';').next())
+    {
+        let words = Vec::from_iter(statement.split(|c: char| !c.is_alphanumeric() && c != '_'));
+        let subjects = match words[0] {
+            "crate" => words.clone(),
+            "super" => vec![own_subject],
+            _ => continue,
+        };
+
+        for subject in subjects {
+            let modules = words.iter().chain(&["mod"]);
+            candidates.extend(modules.map(|module| format!("tests/e2e/{subject}/{module}.rs")));
+        }
+    }
+    candidates
+}
+
 /// Returns true for the steps that lint files, or test them as text, and run none of them.
 fn is_only_linted(step: &str) -> bool {
-    ["tidy", "python", "typescript", "console"].contains(&step)
+    ["tidy", "docs", "python", "typescript", "console"].contains(&step)
 }
 
 /// Returns true for tests, and for the programs that test or measure other programs.
@@ -224,6 +263,8 @@ fn entries_that_are_taken_from_the_lists_are_missed() {
         " code:api/quic",
         " docs/runbooks/disk-full.md",
         " console/dist/",
+        " tests/e2e/storage/data.rs",
+        " code:samples/scorer",
         " @sdk",
         " api/python/tests/devmesh.py",
     ] {
@@ -235,6 +276,8 @@ fn entries_that_are_taken_from_the_lists_are_missed() {
     for expected in [
         "campaign lacks api/quic/src/lib.rs, which api/server needs",
         "e2e-storage lacks docs/runbooks/disk-full.md",
+        "e2e-services lacks tests/e2e/storage/data.rs",
+        "e2e-shards lacks samples/scorer/src/main.rs",
         "live lacks console/dist/console.js",
         "e2e-services lacks agent/src/lib.rs",
         "fencing lacks api/python/tests/devmesh.py",
