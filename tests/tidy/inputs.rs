@@ -264,7 +264,7 @@ fn entries_that_are_taken_from_the_lists_are_missed() {
         " docs/runbooks/disk-full.md",
         " console/dist/",
         " tests/e2e/storage/data.rs",
-        " code:samples/scorer",
+        " api/client/examples/peer.rs",
         " @sdk",
         " api/python/tests/devmesh.py",
     ] {
@@ -277,7 +277,7 @@ fn entries_that_are_taken_from_the_lists_are_missed() {
         "campaign lacks api/quic/src/lib.rs, which api/server needs",
         "e2e-storage lacks docs/runbooks/disk-full.md",
         "e2e-services lacks tests/e2e/storage/data.rs",
-        "e2e-shards lacks samples/scorer/src/main.rs",
+        "e2e-services lacks api/client/examples/peer.rs",
         "live lacks console/dist/console.js",
         "e2e-services lacks agent/src/lib.rs",
         "fencing lacks api/python/tests/devmesh.py",
