@@ -41,7 +41,7 @@ additional-css = ["wide.css"]
 """
 # Tables and commands need more than mdBook's 750 pixels, and a flag must not break after its dashes.
 WIDE_CSS = """
-:root { --content-max-width: 1000px; }
+:root { --content-max-width: clamp(750px, 100vw - 500px, 1000px); }
 :not(pre) > code { display: inline-block; max-width: 100%; }
 """
 # Makes the copy button of a `console` block leave out prompts and output.
