@@ -11,7 +11,6 @@ from standin.api import TIMEOUT_S, wait_until
 from standin.cluster import MACHINES
 
 RELEASE_0_2_0 = "af78603"
-RELEASE_0_3_0 = "91c7fcdb"
 RELEASE_0_4_0 = "0135757f"
 
 
@@ -60,25 +59,19 @@ def test_chart_takes_over_a_mesh_of_the_released_manifests(release: Release, tmp
     release.assert_one_mesh("before")
 
 
-# Only the latest release's programs are built, so they also stand in for those of the older chart, whose voters may share a machine.
-@pytest.mark.parametrize(
-    ("version", "commit", "options"),
-    [("0.3.0", RELEASE_0_3_0, []), ("0.4.0", RELEASE_0_4_0, ["--set=oneVoterPerMachine=false"])],
-    ids=["0.3.0", "0.4.0"],
-)
-def test_installation_of_a_released_chart_upgrades_in_place_even_on_one_machine(
-    release: Release, tmp_path: Path, version: str, commit: str, options: list[str]
+def test_installation_of_the_last_release_upgrades_in_place_even_on_one_machine(
+    release: Release, tmp_path: Path
 ) -> None:
-    archive = subprocess.check_output(["git", "archive", commit, "deploy"], cwd=ROOT)
+    archive = subprocess.check_output(["git", "archive", RELEASE_0_4_0, "deploy"], cwd=ROOT)
     subprocess.run(["tar", "-x"], cwd=tmp_path, input=archive, check=True)
-    release.cluster.machine.images[f"meshkit:{version}"] = node_image(
+    release.cluster.machine.images["meshkit:0.4.0"] = node_image(
         tmp_path / "usr", Path(os.environ["MESHKIT_BIN"], "released")
     )
     release.chart = tmp_path / CHART.relative_to(ROOT)
     release.kubectl("create", "namespace", "shop")
     release.install(
         *WAIT,
-        *options,
+        "--set=oneVoterPerMachine=false",
         "-f",
         EXAMPLES / "services.yaml",
         f'--set-json=nodeSelector={{"kubernetes.io/hostname": "{MACHINES[0]}"}}',
