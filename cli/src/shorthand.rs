@@ -56,7 +56,7 @@ pub fn expand(mesh: &Command, mut arguments: Vec<OsString>) -> Vec<OsString> {
     let mut words = arguments.split_off(after_command.min(arguments.len()));
     words.splice(..0, early_namespace);
 
-    if let Some(verb) = overview_verb(command).filter(|_| lacks_verb) {
+    if lacks_verb && let Some(verb) = overview_verb(command) {
         arguments.push(verb.into());
     }
     arguments.extend(move_namespace(mesh, command, &words).unwrap_or(words));

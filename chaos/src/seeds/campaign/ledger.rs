@@ -85,7 +85,8 @@ impl Ledger {
             time,
             verdict,
         } = &entry;
-        let (code, ms) = (&self.code, time.as_millis());
+        let code = &self.code;
+        let ms = time.as_millis();
         let line = format!("{code}\t{scenario}\t{command}\t{seed}\t{ms}\t{verdict}\n");
         self.file.write_all(line.as_bytes())?;
         self.entries.push(entry);
