@@ -53,7 +53,11 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let mut config = tonic_prost_build::Config::new();
     config.btree_map(["."]).enable_type_names();
     // These carry secrets: see src/redacted.rs.
-    config.skip_debug([".meshkit.v1.JoinPeerRequest", ".meshkit.v1.JoinPeerResponse"]);
+    config.skip_debug([
+        ".meshkit.v1.JoinPeerRequest",
+        ".meshkit.v1.JoinPeerResponse",
+        ".meshkit.v1.ForwardingKey",
+    ]);
     tonic_prost_build::configure()
         .out_dir(&out)
         .codec_path("crate::codec::Served")

@@ -1,8 +1,8 @@
-//! `Debug` for the join messages, without the nonce and the secret.
+//! `Debug` for the messages that carry a secret, without it.
 
 use std::fmt;
 
-use crate::v1::{JoinPeerRequest, JoinPeerResponse};
+use crate::v1::{ForwardingKey, JoinPeerRequest, JoinPeerResponse};
 
 impl fmt::Debug for JoinPeerRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -19,5 +19,11 @@ impl fmt::Debug for JoinPeerResponse {
         f.debug_struct("JoinPeerResponse")
             .field("peer", &self.peer)
             .finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for ForwardingKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("ForwardingKey").finish_non_exhaustive()
     }
 }

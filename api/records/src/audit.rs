@@ -49,6 +49,7 @@ pub fn unit_record_to_verify(unit: &Unit) -> v1::AuditRecord {
         if let Some(Form::Config(config)) = &mut record.record {
             config.items.retain(|item| {
                 let is_later = item.name == Config::WITNESS
+                    || item.unit == crate::TEXT_UNIT
                     || definition(&item.name).is_some_and(|known| known.level > FIRST_RELEASE);
                 !is_later || item.source() == v1::setting::Source::Set
             });
@@ -184,6 +185,9 @@ fn describe_events(events: &[Event]) -> String {
         Event::ShardsMerged { left, right, into } => Some(format!("{left} and {right} merged into {into}")),
         Event::ShardReadersChanged { shard, readers } if readers.is_empty() => Some(format!("{shard} has no readers")),
         Event::ShardReadersChanged { shard, readers } => Some(format!("{shard} is read by {}", join(readers))),
+        Event::UnsavedReported { namespace, detail, .. } => {
+            Some(format!("unsaved changes in {namespace} are lost: {detail}"))
+        }
         other => topology::describe(other),
     });
     let mut shown: Vec<String> = lines.by_ref().take(SHOWN_MAX).collect();
@@ -246,6 +250,8 @@ pub fn record(record: &Record) -> Option<v1::audit_record::Record> {
         | Record::Session(_)
         | Record::Revocation(_)
         | Record::Observations(_)
+        | Record::Unsaved(_)
+        | Record::Unwatched(_)
         | Record::PlanBody(_) => {
             return None;
         }

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use api_input::duration::humanize;
 use proto::v1;
-use statemachine::record::{Approvers, Config, DEFINITIONS, Definition, EXTRA_WEIGHT, FORMER_NAMES, SettingUnit};
+use statemachine::record::{
+    Approvers, Config, DEFINITIONS, Definition, EXTRA_WEIGHT, FORMER_NAMES, SettingUnit, TicketRule,
+};
 
 use crate::time;
 
@@ -51,6 +53,34 @@ fn witness(config: &Config) -> v1::Setting {
         text: config.witness.as_deref().unwrap_or("none").to_owned(),
         ..v1::Setting::default()
     }
+}
+
+/// The `unit` of a setting whose value is the free text in its `choice`, which clients of all releases show.
+pub const TEXT_UNIT: &str = "text";
+
+fn ticket_settings(rule: &TicketRule) -> impl Iterator<Item = v1::Setting> {
+    let docs = [
+        "The actions that need a change ticket: names of approval rules, such as `peers.drain,config.set`.",
+        "The forms of a required ticket, such as `CHG-{number},INC-{number}`.",
+    ];
+    let settings = rule.settings().into_iter().zip(TicketRule::default().settings());
+    settings.zip(docs).map(|(((name, text), (_, default)), doc)| {
+        let source = if text == default {
+            v1::setting::Source::Default
+        } else {
+            v1::setting::Source::Set
+        };
+        v1::Setting {
+            name: name.to_owned(),
+            source: source.into(),
+            unit: TEXT_UNIT.to_owned(),
+            doc: doc.to_owned(),
+            choice: text.clone(),
+            default_choice: default,
+            text,
+            ..v1::Setting::default()
+        }
+    })
 }
 
 /// Converts an unknown setting that another release stored.
@@ -110,7 +140,8 @@ pub fn config(config: &Config) -> v1::Config {
     let weights = settings.extra_weights.iter();
     let weights = weights.map(|(name, weight)| setting(name, &EXTRA_WEIGHT, Some(*weight)));
     let unknown = settings.unknown.iter().map(|(name, value)| unknown(name, *value));
-    let mut items: Vec<v1::Setting> = known.chain([witness(config)]).chain(weights).chain(unknown).collect();
+    let texts = ticket_settings(&config.tickets).chain([witness(config)]);
+    let mut items: Vec<v1::Setting> = known.chain(texts).chain(weights).chain(unknown).collect();
     for (former, current) in FORMER_NAMES {
         let renamed = items.iter().find(|item| item.name == *current).cloned();
         items.extend(renamed.map(|item| v1::Setting {
@@ -152,9 +183,10 @@ mod tests {
                 .collect(),
             rollback_of: None,
             witness: None,
+            tickets: TicketRule::default(),
             meta: Meta::default(),
         });
-        assert_eq!(config.items.len(), DEFINITIONS.len() + 3);
+        assert_eq!(config.items.len(), DEFINITIONS.len() + 5);
         for (name, value) in stored {
             let shown = config.items.iter().find(|item| item.name == name).unwrap();
             assert_eq!(

@@ -24,7 +24,7 @@ use statemachine::{MeshState, record::Checkpoint};
 pub use approval::{approval, approvers, has_status};
 pub use audit::{audit, change, record, unit_record, unit_record_to_verify, unit_record_without_changes};
 pub use cluster::{cluster, cluster_phase};
-pub use config::{ADDRESS_UNIT, UNKNOWN_UNIT, choice, config, setting_text};
+pub use config::{ADDRESS_UNIT, TEXT_UNIT, UNKNOWN_UNIT, choice, config, setting_text};
 pub use namespace::{hand_off, namespace, namespace_phase, ownership};
 pub use operation::{is_in_state, operation};
 pub use peer::{peer, peer_status};

@@ -1,8 +1,9 @@
 //! Namespaces.
 
 use proto::v1;
-use statemachine::record::{
-    HandOff, Namespace, NamespacePhase, NamespacePolicy, Ownership, RebalancePolicy, StrategyKind,
+use statemachine::{
+    record::{HandOff, Namespace, NamespacePhase, NamespacePolicy, Ownership, RebalancePolicy, StrategyKind},
+    requests::Rules,
 };
 
 use crate::time;
@@ -32,6 +33,8 @@ pub fn namespace(namespace: &Namespace) -> v1::Namespace {
             cut_bits: elastic.cut_bits,
             readers_max: elastic.readers_max,
         }),
+        requests: request_rules(&namespace.requests.rules),
+        lease: namespace.lease_ms().map(super::duration),
         ticket: namespace.ticket.clone(),
         version: meta.version,
         etag: meta.etag().to_string(),
@@ -40,6 +43,14 @@ pub fn namespace(namespace: &Namespace) -> v1::Namespace {
         created_at: Some(time(meta.created_wall_ms)),
         changed_at: Some(time(meta.changed_wall_ms)),
     }
+}
+
+fn request_rules(rules: &Rules) -> Option<v1::RequestRules> {
+    (!rules.is_empty()).then(|| v1::RequestRules {
+        keys: rules.keys.clone(),
+        reads: rules.reads.clone(),
+        streams: rules.streams.clone(),
+    })
 }
 
 /// Converts an ownership policy.

@@ -94,8 +94,8 @@ fn routes_fit_their_requests() {
         // A node-local change is not a mutation, because mutations go through the leader. Any node can begin or end a
         // session, or record a backup.
         let elsewhere = method.service == "NodeService" || method.service == "AuthService";
-        // A simulation has a body but changes nothing. Heartbeats are not replicated.
-        let asks = method.name == "SimulateShards" || method.name == "Heartbeat";
+        // A simulation has a body but changes nothing. Heartbeats and reports of requests are not replicated.
+        let asks = ["SimulateShards", "Heartbeat", "ReportRequests"].contains(&method.name.as_str());
         let changes = method.mutation || (elsewhere || asks) && !reads;
         assert_eq!(reads, !changes, "{}: GET is for reads alone", method.path);
         let bodiless = reads || method.http.verb == HttpVerb::Delete;
@@ -186,6 +186,7 @@ fn wide_integers_fit_json_numbers() {
         ("view_revision", counted_by_commits),
         ("unchanged_until", counted_by_commits),
         ("lease_epoch", "only compared with the mesh's epoch"),
+        ("seen_epoch", "only compared with the mesh's epoch"),
         ("mesh_epoch", "one per promotion or restore"),
         ("shard_epoch", counted_by_commits),
         ("epoch_before", counted_by_commits),
@@ -195,6 +196,14 @@ fn wide_integers_fit_json_numbers() {
         ("read_load", "a part of a load"),
         ("ended", "the requests of one process: 285 years at a million a second"),
         ("failed", "a part of the ended requests"),
+        ("server_errors", "a part of the failed requests"),
+        ("abandoned", "a part of the failed requests"),
+        ("undelivered", "a part of the failed requests"),
+        ("overloaded", "a part of the failed requests"),
+        (
+            "keyless",
+            "the requests of one process: 285 years at a million a second",
+        ),
         ("loads", "capped when they are shown"),
         ("loads_milli", "capped when they are shown"),
         ("share", "capped when it is shown"),
@@ -244,11 +253,11 @@ fn lists_have_one_shape() {
 
 /// Nodes log successful routine calls only at debug level.
 #[test]
-fn only_heartbeats_and_probes_are_routine() {
+fn only_periodic_reports_and_probes_are_routine() {
     let routine = methods::all().iter().filter(|method| method.routine);
     assert_eq!(
         routine.map(|method| method.name.as_str()).collect::<Vec<_>>(),
-        ["Heartbeat", "CanI"]
+        ["Heartbeat", "ReportRequests", "CanI"]
     );
 }
 
