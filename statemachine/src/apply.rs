@@ -13,6 +13,7 @@ use crate::{
     CHANGES_MAX, Change, Check, Checks, Command, Conditions, Effects, Entry, Epoch, Event, FEATURE_LEVEL, Handler,
     Idempotency, MeshState, Origin, Outcome, Position, Proposal, RecordedUnit, Rejection, ReplicationRefused, Revision,
     Rule, Stamp, State, UNIT_BYTES_MAX, Unit, View, check, cluster,
+    handlers::tickets,
     record::{Approvers, Meta, Record},
     rows::{RowChange, TYPICAL_ROW_COUNT},
     seed,
@@ -259,7 +260,7 @@ fn outcome_of(view: &View<'_>, decision: Decision) -> Result<Outcome, Rejection>
     }
 }
 
-/// Checks idempotency, then the preconditions, then the handler's rules, and finally the approval rules.
+/// Checks idempotency, then the preconditions, then the handler's rules, the ticket, and finally the approval rules.
 fn decide(view: &View<'_>, proposal: &Proposal, mode: RunMode<'_>) -> Result<Decision, Rejection> {
     let (command, conditions) = (&proposal.command, &proposal.conditions);
     let handler = command.handler();
@@ -287,6 +288,7 @@ fn decide(view: &View<'_>, proposal: &Proposal, mode: RunMode<'_>) -> Result<Dec
         (RunMode::Offline(floor), Command::RecoverMesh(recover)) => recover.effects(view, floor)?,
         _ => handler.validate(view)?,
     };
+    tickets::check_ticket(view, command, &effects)?;
     Ok(Decision::Execute(match mode {
         RunMode::Commit | RunMode::Offline(_) => staging::stage(view, command, conditions, effects)?,
         RunMode::DryRun(_) => StagingResult::Immediate(effects),

@@ -12,7 +12,6 @@ pub mod load;
 pub mod plan;
 pub mod presence;
 pub mod rebalance;
-pub mod serving;
 pub mod strategy;
 
 mod apply;
@@ -22,9 +21,9 @@ mod model;
 mod state;
 mod transfer;
 
-pub use statemachine_rules::backoff::Backoff;
 #[doc(hidden)]
 pub use statemachine_rules::is_planted;
+pub use statemachine_rules::{AWAKE_KEYS, FAILED_KEYS, UNSAVED_RANGES_MAX, backoff::Backoff, requests, ticket};
 
 pub use self::{
     apply::{

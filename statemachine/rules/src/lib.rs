@@ -5,7 +5,9 @@
 pub mod backoff;
 pub mod hash;
 pub mod range;
+pub mod requests;
 pub mod selector;
+pub mod ticket;
 
 /// Maximum number of shards whose load one heartbeat reports.
 pub const HOTTEST_MAX: usize = 16;
@@ -19,8 +21,14 @@ pub const RANGE_LOADS_INTERVAL_MS: u64 = 5_000;
 pub const FAILURES_MAX: usize = 16;
 /// Maximum length of a failing shard's error in a heartbeat, in characters.
 pub const FAILURE_CHARS_MAX: usize = 200;
+/// Maximum number of ranges in one report of unsaved changes.
+pub const UNSAVED_RANGES_MAX: usize = 256;
 /// The capacity that the SDKs report for a peer that records costs and states no capacity. The leader scales it by weight.
 pub const CAPACITY_DEFAULT: u64 = 1_000_000;
+/// The figure of a heartbeat that counts the keys with a process of their own.
+pub const AWAKE_KEYS: &str = "awake_keys";
+/// The figure of a heartbeat that counts the keys whose own process has failed in the last minute.
+pub const FAILED_KEYS: &str = "failed_keys";
 /// The shortest lease that a process may ask for, in ms.
 pub const LEASE_MIN_MS: u64 = 1_000;
 /// The longest time for which a crashed peer keeps its shards for a successor, in ms.

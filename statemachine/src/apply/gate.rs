@@ -104,7 +104,11 @@ pub(super) fn record_takeover(state: &mut State, unit: &Unit, rows: &mut Vec<Row
 /// The cluster partition cannot check this itself, because it is replayed at start without the mesh state.
 pub(super) fn is_outdated(state: &State, command: &cluster::Command) -> bool {
     match command {
-        cluster::Command::Fence { term, cause, .. } => *cause != FenceCause::Recovered && *term <= state.mesh.term(),
+        cluster::Command::Fence { term, cause, .. } => match cause {
+            FenceCause::Superseded { .. } => *term <= state.mesh.term(),
+            FenceCause::RolledBack => *term < state.mesh.term(),
+            FenceCause::Recovered => false,
+        },
         cluster::Command::Unfence { term, .. } => {
             let is_active = |own| state.mesh.active_cluster() == Some(own);
             state.mesh.term() < *term || state.cluster.cluster().is_none_or(is_active)

@@ -26,9 +26,15 @@ pub trait Handler {
         None
     }
 
+    /// Returns the other actions whose effect this command has in this state. Their approval rules and ticket rule
+    /// apply too.
+    fn also_counts_as(&self, _mesh: &MeshState) -> Vec<&'static str> {
+        Vec::new()
+    }
+
     /// Returns the approvals that the current rules require, in addition to the requester.
     fn approvers(&self, mesh: &MeshState) -> Approvers {
-        protection::approvers(mesh, self.action())
+        protection::strictest_approvers(mesh, self.action(), &self.also_counts_as(mesh))
     }
 
     /// Returns true if applying the command takes microseconds, however large the mesh is.

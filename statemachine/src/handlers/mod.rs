@@ -5,6 +5,7 @@ mod access;
 mod approvals;
 mod audit;
 mod cancel_operation;
+mod declarations;
 mod drains;
 mod elastic;
 mod handler;
@@ -14,7 +15,9 @@ mod namespaces;
 mod peers;
 mod plans;
 mod regions;
+mod request_rules;
 mod shards;
+pub(crate) mod tickets;
 
 pub use self::{
     access::{
@@ -34,12 +37,22 @@ pub use self::{
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use statemachine_rules::requests::{Rules, TOTAL_BYTES_MAX};
+
 use crate::{
     ClusterId, Effects, NamespaceId, OperationId, PeerId, Record, Rejection, Rule, View, check,
     plan::{drain, fair_limit, shards::has_eligible_target},
     record::{Cluster, Health, Namespace, Operation, OperationKind, OperationState, Peer, PeerStatus, Shard, ShardId},
     state::PeerFilter,
 };
+
+/// Rejects request rules that would make a record too large. The API has checked their syntax.
+fn check_rules_size(rules: &Rules) -> Result<(), Rejection> {
+    if rules.bytes() > TOTAL_BYTES_MAX {
+        return Err(Rejection::invalid("requests", "the rules are too long"));
+    }
+    Ok(())
+}
 
 /// Returns the value, or a `NotFound` rejection.
 fn require_found<T>(

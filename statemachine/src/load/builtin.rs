@@ -1,6 +1,6 @@
 //! The built-in scorers.
 //!
-//! Count, load and backlog add up over shards. Latency and error rate only lower a peer's fitness:
+//! Count, load, backlog and the figures that an operator names add up over shards. Latency and error rate only lower a peer's fitness:
 //! a peer that fails fast looks idle, and must not attract shards.
 
 use std::sync::Arc;
@@ -27,7 +27,7 @@ pub(super) fn all() -> [Arc<dyn Scorer>; 5] {
     [
         Arc::new(ShardCount),
         Arc::new(ReportedLoad),
-        Arc::new(Backlog),
+        Arc::new(TelemetryLoad::new(BACKLOG, BACKLOG)),
         Arc::new(Latency),
         Arc::new(ErrorRate),
     ]
@@ -65,15 +65,28 @@ impl Scorer for ReportedLoad {
     }
 }
 
-struct Backlog;
+/// Takes one telemetry figure as a peer's load.
+pub(super) struct TelemetryLoad {
+    name: String,
+    figure: String,
+}
 
-impl Scorer for Backlog {
+impl TelemetryLoad {
+    pub fn new(name: &str, figure: &str) -> Self {
+        Self {
+            name: name.to_owned(),
+            figure: figure.to_owned(),
+        }
+    }
+}
+
+impl Scorer for TelemetryLoad {
     fn name(&self) -> &str {
-        "backlog"
+        &self.name
     }
 
     fn load(&self, report: &Report) -> Option<(u64, u64)> {
-        Some((*report.telemetry.get(BACKLOG)?, report.capacity))
+        Some((*report.telemetry.get(&self.figure)?, report.capacity))
     }
 }
 

@@ -77,7 +77,9 @@ impl Estimator {
         };
         let mut earlier = std::mem::take(&mut self.series);
         let mut changed = changes.records || changes.owners;
-        for &WeightedScorer { name, scorer, .. } in &scorers {
+        for weighted in &scorers {
+            let name = weighted.name;
+            let scorer = &*weighted.scorer;
             let mut figures = Figure::all(scorer, &peers, &self.pools);
             if figures.iter().any(|figure| figure.valid().is_some()) {
                 let mut series = earlier.remove(name).unwrap_or_default();

@@ -45,7 +45,12 @@ impl Mix {
         horizon: Horizon,
     ) -> Self {
         let mut mix = Self::default();
-        for &WeightedScorer { name, scorer, weight } in scorers {
+        for &WeightedScorer {
+            name,
+            ref scorer,
+            weight,
+        } in scorers
+        {
             if scorer.counts_shards() {
                 mix.count_weight += weight;
             }

@@ -5,7 +5,7 @@ use std::{cell::RefCell, collections::BTreeMap, fmt, sync::Arc};
 use super::builtin;
 use crate::{
     presence::{HotShard, Report},
-    record::{Settings, weighted_scorer},
+    record::{Settings, weighted_scorer, weighted_telemetry},
 };
 
 /// The fitness of a healthy peer.
@@ -100,6 +100,8 @@ pub enum RegisterError {
 }
 
 /// The scorers of a node. The default has the built-in ones: `count`, `load`, `backlog`, `latency` and `errors`.
+///
+/// A scorer `telemetry.<figure>` needs no registration. It takes that figure of the heartbeats as load.
 #[derive(Clone)]
 pub struct Scorers {
     active: BTreeMap<String, Arc<dyn Scorer>>,
@@ -161,20 +163,24 @@ impl Scorers {
     }
 
     /// Returns the scorers whose weight is above 0.
-    pub(super) fn weighted(&self, settings: &Settings) -> Vec<WeightedScorer<'_>> {
-        let all = self.active.iter().map(|(name, scorer)| WeightedScorer {
-            name,
-            scorer: &**scorer,
-            weight: settings.scorer_weight(name),
-        });
-        all.filter(|scorer| scorer.weight > 0).collect()
+    pub(super) fn weighted<'a>(&'a self, settings: &'a Settings) -> Vec<WeightedScorer<'a>> {
+        let mut scorers = BTreeMap::new();
+        for (name, weight) in settings.scorer_weights().filter(|(_, weight)| *weight > 0) {
+            let scorer: Arc<dyn Scorer> = match (self.active.get(name), weighted_telemetry(name)) {
+                (Some(registered), _) => Arc::clone(registered),
+                (None, Some(figure)) => Arc::new(builtin::TelemetryLoad::new(name, figure)),
+                (None, None) => continue,
+            };
+            scorers.insert(name, WeightedScorer { name, scorer, weight });
+        }
+        scorers.into_values().collect()
     }
 }
 
 /// A scorer with its weight.
 pub(super) struct WeightedScorer<'a> {
     pub name: &'a str,
-    pub scorer: &'a dyn Scorer,
+    pub scorer: Arc<dyn Scorer>,
     pub weight: u64,
 }
 

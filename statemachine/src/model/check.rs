@@ -42,6 +42,8 @@ rules! {
     REVISION_IS: "revision_mismatch", "the mesh is at the revision that was named";
     /// `If-Match`.
     ETAG_IS: "etag_mismatch", "the record is as it was seen";
+    /// `tickets.actions`.
+    TICKET_MATCHES: "ticket_required", "the request has a ticket of the required form";
     /// `If-None-Match: *`.
     RECORD_ABSENT: "already_exists", "there is no such record yet";
     /// The request's fields.
@@ -112,6 +114,12 @@ rules! {
     JOINED_BELOW_LIMIT: "join_limit", "the service has room for one more peer";
     /// Joining.
     CLIENT_SUPPORTED: "client_too_old", "the process can serve a namespace of the service";
+    /// Joining with request rules.
+    RULES_AGREE: "request_rules_differ", "the process reads requests as its namespace declares";
+    /// Changing key rules.
+    KEY_RULES_UNUSED: "key_rules_in_use", "no live peer may use other key rules";
+    /// Changing key rules.
+    KEY_RULES_KNOWN: "confirmation_required", "the key rules of all live peers are known, or the change is confirmed";
     /// Leaving.
     SECRET_IS_CURRENT: "unauthenticated", "the caller has the peer's current secret";
     /// Lifting a revocation.

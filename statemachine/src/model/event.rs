@@ -236,6 +236,17 @@ pub enum Event {
         /// Its new readers.
         readers: Vec<PeerId>,
     },
+    /// A peer had to kill a process of its service before that had saved its changes.
+    UnsavedReported {
+        /// The peer.
+        peer: PeerId,
+        /// The namespace.
+        namespace: NamespaceId,
+        /// The first and the last hash of each range of keys whose changes may be lost.
+        ranges: Vec<(u64, u64)>,
+        /// The reason, in the peer's words.
+        detail: String,
+    },
 }
 
 /// A request that was refused before it became a command.

@@ -14,7 +14,7 @@ pub struct Stamp {
 }
 
 impl Stamp {
-    /// Estimates the mesh time at a later reading of the wall clock. For reports only.
+    /// Estimates the mesh time at a later reading of the wall clock. No deadline may rely on this alone.
     #[must_use]
     pub const fn mesh_time_at(self, wall_ms: u64) -> u64 {
         self.mesh_time_ms.saturating_add(wall_ms.saturating_sub(self.wall_ms))

@@ -14,7 +14,7 @@ use crate::{MeshState, PeerId, record::Shard};
 /// The reason why a move must wait.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Wait {
-    /// The shard's owner crashed soon after a repair.
+    /// Crashes have followed the shard from owner to owner.
     Crashed,
     /// The shard's last start or move failed.
     Failed,

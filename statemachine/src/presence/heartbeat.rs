@@ -20,8 +20,6 @@ pub struct HeartbeatState {
     pub returned: bool,
     /// Number of consecutive timely heartbeats. Heartbeats that arrive faster than the shortest interval count as one.
     pub steady: u32,
-    /// The revision that the first of those had seen.
-    pub first_seen: Revision,
     /// Mesh time of the last counted heartbeat.
     pub(super) counted_ms: u64,
     /// The sender's [`super::ReplicatedHealth::joined`].
@@ -35,7 +33,6 @@ impl HeartbeatState {
     #[must_use]
     pub fn new(last_ms: u64, mut report: Report) -> Self {
         Self {
-            first_seen: report.seen_revision,
             last_ms,
             ranges: RangeReport::next(None, mem::take(&mut report.range_loads), report.load, last_ms),
             report,

@@ -12,11 +12,11 @@
 //!
 //! If too many peers of a service are silent at once, the network is the likelier cause, so none is declared dead.
 //! This lasts until the silent peers have had time to reconnect, because they do not all return at once.
-//! It also ends after two leases, if another peer of a joined service has responded throughout.
+//! It also ends after two of their leases, if another peer of a joined service has responded throughout.
 //! Draining and leaving peers are exempt: their silence is expected, and their shards must move anyway.
 //!
-//! After the history is forked at an earlier revision, leases may exist that it does not record. Until those have
-//! expired, no peer is declared dead, and only keeping leases are granted.
+//! After the history is forked at an earlier revision, leases may exist that it does not record. Until those of a
+//! service have expired, none of its peers is declared dead, and it gets only keeping leases.
 //!
 //! If all disks were rolled back, only the peers know it ([`PeersAhead`]). So a new leader hears the alive peers of a
 //! service before it lets another process of that service become alive.
@@ -26,9 +26,11 @@ mod census;
 mod feed;
 mod heartbeat;
 mod keeping;
+mod leases;
 mod ranges;
 mod replaced;
 mod report;
+mod silence;
 mod terms;
 mod verdicts;
 
@@ -39,11 +41,13 @@ pub use census::{Census, MASS_SILENCE, MassSilence, ReplicatedHealth};
 pub use feed::{HealthChanges, HealthFeed};
 pub use heartbeat::{HeartbeatState, Reports};
 pub use keeping::KEEPING_LEVEL;
+pub use leases::{Lease, Leases, Pause};
 pub use ranges::{RANGE_LOADS_MAX, RANGE_OCTILES_MAX, RangeLoad, RangeReport};
 pub use report::{
     Condition, FAILURE_CHARS_MAX, FAILURES_MAX, HOTTEST_MAX, HotShard, Obstacle, ObstacleKind, Report, RequestCounts,
     ShardCall, ShardFailure, TELEMETRY_MAX, TELEMETRY_NAME_BYTES_MAX,
 };
+pub use silence::EarlierSilences;
 use statemachine_rules::is_planted;
 pub use terms::{SUCCESSOR_INTERVAL_MS, Terms};
 
@@ -61,28 +65,20 @@ pub struct Findings {
     pub next_expiry_ms: Option<u64>,
 }
 
-/// Bounds on leases that may still be valid.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct OutstandingLeases {
-    /// The longest lease that any leader may have granted. Lowering the setting does not shorten granted leases.
-    pub longest_ms: u64,
-    /// True while a history that was cut off may have valid leases too.
-    pub has_lost: bool,
-}
-
 /// One leader's table of heartbeats.
 #[derive(Debug)]
 pub struct Table {
     terms: Terms,
-    outstanding: OutstandingLeases,
+    leases: Leases,
     /// Mesh time at which this leader took over, or resumed after a stall. Silence counts from then at the earliest.
     since_ms: u64,
     /// Mesh time at which this table was created. Earlier leaders renewed no lease after it.
     created_ms: u64,
-    /// The length of the leases that earlier leaders are taken to have granted.
-    inherited_lease_ms: u64,
+    /// The leases that earlier leaders are taken to have granted.
+    inherited: Leases,
     /// The mesh time until which a silence may be due to this leader's lack of CPU time.
     strained_until_ms: u64,
+    earlier_silences: EarlierSilences,
     ahead: PeersAhead,
     reports: Reports,
     /// For each peer that this leader has suspected, the start of the alive period that the suspicion ends.
@@ -94,19 +90,25 @@ pub struct Table {
 }
 
 impl Table {
-    /// Creates the table of a leader that takes over now.
+    /// Creates the table of a leader that takes over now, in a mesh with one lease for all peers.
     #[must_use]
     pub fn new(terms: Terms, now_ms: u64) -> Self {
+        Self::with_leases(terms, Leases::uniform(Lease::new(terms.lease_ms)), now_ms)
+    }
+
+    /// Creates the table of a leader that takes over now.
+    #[must_use]
+    pub fn with_leases(terms: Terms, leases: Leases, now_ms: u64) -> Self {
+        let mut inherited = leases.clone();
+        inherited.withdraw_paused(&leases);
         Self {
             terms,
-            outstanding: OutstandingLeases {
-                longest_ms: terms.lease_ms,
-                has_lost: false,
-            },
+            leases,
             since_ms: now_ms,
             created_ms: now_ms,
-            inherited_lease_ms: terms.lease_ms,
+            inherited,
             strained_until_ms: 0,
+            earlier_silences: EarlierSilences::default(),
             ahead: PeersAhead::default(),
             reports: Reports::new(),
             suspected: BTreeMap::new(),
@@ -115,44 +117,21 @@ impl Table {
         }
     }
 
-    /// Replaces the parameters, given the bounds on leases granted earlier.
-    pub fn set_terms(&mut self, terms: Terms, outstanding: OutstandingLeases) {
-        let outstanding = OutstandingLeases {
-            longest_ms: outstanding.longest_ms.max(terms.lease_ms),
-            ..outstanding
-        };
-        if outstanding.has_lost {
-            self.inherited_lease_ms = 0;
+    /// Replaces the parameters and the leases.
+    pub fn set_terms(&mut self, terms: Terms, leases: Leases) {
+        if terms == self.terms && leases == self.leases {
+            return;
         }
-        if (terms, outstanding) != (self.terms, self.outstanding) {
-            (self.terms, self.outstanding) = (terms, outstanding);
-            self.verdicts.mark_all();
-        }
-    }
-
-    /// Counts all silence from now on, because this leader has stalled and may have missed heartbeats.
-    pub fn restart_timers(&mut self, now_ms: u64) {
-        self.since_ms = now_ms;
+        self.inherited.withdraw_paused(&leases);
+        self.terms = terms;
+        self.leases = leases;
         self.verdicts.mark_all();
-    }
-
-    /// Postpones suspicions and deaths, because this leader is short of CPU time and may be the cause of a silence.
-    /// Peers that have backed off meanwhile get the usual timeout to return.
-    pub fn record_strain(&mut self, now_ms: u64) {
-        if now_ms >= mem::replace(&mut self.strained_until_ms, now_ms + self.terms.suspect_after_ms) {
-            self.verdicts.mark_all();
-        }
-    }
-
-    /// Returns the mesh time until which strain excuses a silence that began at `heard_ms`.
-    fn excused_until_ms(&self, heard_ms: u64) -> u64 {
-        let limit_ms = heard_ms.saturating_add(self.terms.excused_max_ms());
-        self.strained_until_ms.min(limit_ms)
     }
 
     /// Records that a peer is ahead of this cluster. That counts until any lease that it holds has expired.
     pub fn record_ahead(&mut self, peer: PeerAhead, now_ms: u64) {
-        self.ahead.insert(peer, now_ms + self.longest_expiry_ms());
+        let expiry_ms = self.service_expiry_ms(self.leases.of(peer.service.as_ref()));
+        self.ahead.insert(peer, now_ms + expiry_ms);
     }
 
     /// Returns the peers that are ahead of this cluster.
@@ -161,16 +140,21 @@ impl Table {
         &self.ahead
     }
 
-    /// Returns true while no lease is granted, because those of a lost history may still be valid.
+    /// Returns the leases of all services.
     #[must_use]
-    pub fn is_paused(&self) -> bool {
-        self.outstanding.has_lost
+    pub fn leases(&self) -> &Leases {
+        &self.leases
     }
 
-    /// Returns the parameters of failure detection.
+    /// Returns the lease of a peer's service. The table knows the service of every peer that it can have made alive.
+    fn lease_of(&self, peer: &PeerId) -> Lease {
+        self.leases.of(self.verdicts.service_of(peer))
+    }
+
+    /// Returns the parameters for a peer's next lease.
     #[must_use]
-    pub fn terms(&self) -> Terms {
-        self.terms
+    pub fn terms_of(&self, peer: &PeerId, stored: ReplicatedHealth) -> Terms {
+        self.terms.for_peer(self.lease_of(peer).granted_ms, stored.lease_ms)
     }
 
     /// Records a heartbeat that arrived at `received_ms`. The caller must have confirmed leadership since then, and
@@ -193,7 +177,7 @@ impl Table {
             return 0;
         }
         let before = before.filter(|state| state.joined == stored.joined);
-        let terms = self.terms.with_lease(stored.lease_ms);
+        let terms = self.terms_of(peer, stored);
         let last_ms = before.map_or(received_ms, |state| state.last_ms);
         let in_time = received_ms.saturating_sub(last_ms) < terms.suspect_after_ms
             || received_ms < self.excused_until_ms(last_ms);
@@ -202,9 +186,10 @@ impl Table {
             false => terms.fast_interval_ms(),
         };
         let leased_until_ms = before.map_or(0, |state| state.leased_until_ms);
-        let lease_ms = match leaving || self.outstanding.has_lost {
-            true => 0,
-            false => self.lease_ms(peer, stored, leased_until_ms, received_ms),
+        let lease_ms = if leaving || self.lease_of(peer).is_paused() {
+            0
+        } else {
+            self.lease_ms(peer, stored, leased_until_ms, received_ms)
         };
         let (steady, counted_ms) = match before {
             Some(state) if in_time => {
@@ -236,9 +221,6 @@ impl Table {
         };
         let state = HeartbeatState {
             last_ms: last_ms.max(received_ms),
-            first_seen: before
-                .filter(|_| in_time)
-                .map_or(report.seen_revision, |state| state.first_seen),
             report,
             ranges,
             ready_since_ms,
@@ -265,7 +247,7 @@ impl Table {
     /// Returns a full lease for an alive peer. For one under suspicion, returns the rest of the last lease that this
     /// leader granted or an earlier one may have. Every verdict waits for both.
     fn lease_ms(&self, peer: &PeerId, stored: ReplicatedHealth, leased_until_ms: u64, received_ms: u64) -> u64 {
-        let full_ms = self.terms.with_lease(stored.lease_ms).lease_ms;
+        let full_ms = self.terms_of(peer, stored).lease_ms;
         let suspected_ms = match stored.health {
             Health::Alive if !self.has_suspected(peer, stored) || is_planted("forgotten-suspicion") => return full_ms,
             // The suspicion is not committed yet.
@@ -274,7 +256,8 @@ impl Table {
             Health::Unknown | Health::Dead => return 0,
         };
         let own_ms = leased_until_ms.min(suspected_ms.saturating_add(full_ms));
-        let inherited_ms = self.created_ms.min(suspected_ms) + self.inherited_lease_ms.min(full_ms);
+        let inherited = self.inherited.of(self.verdicts.service_of(peer));
+        let inherited_ms = self.created_ms.min(suspected_ms) + inherited.granted_ms.min(full_ms);
         // An earlier time of arrival may be from a clock that had not reached the last commit yet.
         let inherited_ms = inherited_ms.saturating_sub(received_ms.max(self.created_ms));
         own_ms.saturating_sub(received_ms).max(inherited_ms).min(full_ms)
@@ -309,6 +292,13 @@ impl Table {
         self.verdicts.remove(peer);
     }
 
+    /// Learns the service and the replicated health of peers, without judging them.
+    pub fn update<'a>(&mut self, changed: impl Iterator<Item = (&'a PeerId, Option<&'a ServiceId>, ReplicatedHealth)>) {
+        for (peer, service, stored) in changed {
+            self.verdicts.update(peer, service, stored);
+        }
+    }
+
     /// Computes the health transitions that are due. Only peers that have changed or reached a deadline are judged.
     ///
     /// `changed` must include every peer whose service or replicated health is new to this table: see [`HealthFeed`].
@@ -319,9 +309,7 @@ impl Table {
         now_ms: u64,
         changed: impl Iterator<Item = (&'a PeerId, Option<&'a ServiceId>, ReplicatedHealth)>,
     ) -> Findings {
-        for (peer, service, stored) in changed {
-            self.verdicts.update(peer, service, stored);
-        }
+        self.update(changed);
         if now_ms < mem::replace(&mut self.evaluated_ms, now_ms) {
             self.verdicts.mark_all();
         }
@@ -361,7 +349,8 @@ impl Table {
         let is_steady = heartbeat.is_some_and(|state| state.steady >= self.terms.steady_beats);
         let departing = stored.departing || heartbeat.is_some_and(|state| state.report.condition.is_stopping());
         let settled_ms = stored.since_ms + self.terms.suspect_after_ms;
-        let survivor_ms = stored.since_ms.max(self.since_ms) + self.terms.mass_silence_wait_ms();
+        let is_heard = heartbeat.is_some();
+        let survivor_ms = self.survivor_at_ms(peer, stored);
         let excused_ms = self.excused_until_ms(heartbeat.map_or(stored.since_ms, |state| state.last_ms));
         let to = |next| Some(Pending::Transition(stored.health, next));
         let pending = match stored.health {
@@ -371,11 +360,11 @@ impl Table {
             }
             Health::Alive => None,
             _ if !is_silent && stored.may_serve && is_steady => to(Health::Alive),
-            Health::Suspect if is_silent && !self.outstanding.has_lost => {
+            Health::Suspect if is_silent && !self.lease_of(peer).is_paused() => {
                 match self.expiry_ms(peer, stored).max(excused_ms) {
                     expiry_ms if now_ms < expiry_ms => Some(Pending::Expiring(expiry_ms)),
                     _ if departing => to(Health::Dead),
-                    _ => Some(Pending::Expired(stored.since_ms)),
+                    _ => Some(Pending::Expired(self.mass_silence_end_ms(peer, stored))),
                 }
             }
             // It has never held a lease, so there is none to wait for.
@@ -390,7 +379,7 @@ impl Table {
                 total: 1,
                 silent: is_silent.into(),
                 returned: (!is_silent && (!is_alive || now_ms < settled_ms)).into(),
-                survivors: (is_alive && pending.is_none() && now_ms >= survivor_ms).into(),
+                survivors: (is_alive && is_heard && pending.is_none() && now_ms >= survivor_ms).into(),
             },
             false => Attendance {
                 unheard,
@@ -416,22 +405,24 @@ impl Table {
         if is_planted("hasty-death") {
             return 0;
         }
+        self.last_renewal_ms(peer, stored) + self.own_expiry_ms(peer, stored)
+    }
+
+    /// Returns the latest mesh time at which any leader may have renewed the lease of a suspect peer.
+    fn last_renewal_ms(&self, peer: &PeerId, stored: ReplicatedHealth) -> u64 {
         let heard_ms = self.reports.get(peer).map_or(0, |state| state.last_ms);
         let since_ms = if is_planted("uncounted-election") {
             0
         } else {
             self.since_ms
         };
-        heard_ms.max(since_ms).min(stored.since_ms) + self.own_expiry_ms(stored)
+        heard_ms.max(since_ms).min(stored.since_ms)
     }
 
-    /// Returns the time after which any lease of one peer has expired. It may have asked for a short one.
-    fn own_expiry_ms(&self, stored: ReplicatedHealth) -> u64 {
-        let longest = Terms {
-            lease_ms: self.outstanding.longest_ms,
-            ..self.terms
-        };
-        let own = longest.with_lease(stored.lease_ms);
+    /// Returns the time after which any lease of a peer has expired, even one that was granted under earlier settings.
+    #[must_use]
+    pub fn own_expiry_ms(&self, peer: &PeerId, stored: ReplicatedHealth) -> u64 {
+        let own = self.terms.for_peer(self.lease_of(peer).longest_ms, stored.lease_ms);
         own.expiry_ms(own.lease_ms)
     }
 
@@ -449,47 +440,23 @@ impl Table {
     pub fn lease_expired(&self, peer: &PeerId, stored: ReplicatedHealth, now_ms: u64) -> bool {
         stored.health == Health::Suspect
             && now_ms >= self.silent_at_ms(peer, stored)
-            && (self.keeping_leases_expired(stored, now_ms)
-                || self.leases_expired(stored.since_ms, now_ms)
-                || is_planted("hasty-death"))
+            && (now_ms >= stored.since_ms + self.own_expiry_ms(peer, stored) || is_planted("hasty-death"))
     }
 
-    /// Returns the longest lease that any leader may have granted.
+    /// Returns true if a suspect peer is still silent, and its last lease has run out. This serves only reports.
+    /// A verdict also waits for a mass silence.
     #[must_use]
-    pub fn longest_lease_ms(&self) -> u64 {
-        self.outstanding.longest_ms
+    pub fn has_run_out_of_lease(&self, peer: &PeerId, stored: ReplicatedHealth, now_ms: u64) -> bool {
+        stored.health == Health::Suspect
+            && !self.lease_of(peer).is_paused()
+            && now_ms >= self.silent_at_ms(peer, stored)
+            && now_ms >= self.expiry_ms(peer, stored)
     }
 
-    /// Returns the time after which any lease has expired, even one that was granted under earlier settings.
+    /// Returns the time after which every lease of a service has expired, even one from earlier settings.
     #[must_use]
-    pub fn longest_expiry_ms(&self) -> u64 {
-        self.terms.expiry_ms(self.outstanding.longest_ms)
-    }
-
-    /// Returns true if every lease granted up to `since_ms` has expired.
-    #[must_use]
-    pub fn leases_expired(&self, since_ms: u64, now_ms: u64) -> bool {
-        now_ms.saturating_sub(since_ms) >= self.longest_expiry_ms()
-    }
-
-    /// Returns the mesh time from which a peer is silent, as far as this leader knows. The timeout does not restart
-    /// for a peer that is already suspect. Otherwise a series of short-lived leaders would postpone its death forever.
-    fn silent_at_ms(&self, peer: &PeerId, stored: ReplicatedHealth) -> u64 {
-        let terms = self.terms.with_lease(stored.lease_ms);
-        let reconnected_ms = self.since_ms + terms.reconnect_ms(self.verdicts.len());
-        let last_ms = match (self.reports.get(peer), stored.health) {
-            (Some(state), Health::Alive) => state.last_ms.max(reconnected_ms),
-            (Some(state), _) => state.last_ms,
-            (None, Health::Suspect) => return 0,
-            (None, Health::Unknown) => reconnected_ms.max(stored.since_ms),
-            (None, Health::Alive) => reconnected_ms,
-            (None, Health::Dead) => self.since_ms,
-        };
-        let excused_ms = match stored.health {
-            Health::Alive => self.excused_until_ms(last_ms),
-            Health::Unknown | Health::Suspect | Health::Dead => 0,
-        };
-        last_ms.saturating_add(terms.suspect_after_ms).max(excused_ms)
+    pub fn service_expiry_ms(&self, lease: Lease) -> u64 {
+        self.terms.expiry_ms(lease.longest_ms)
     }
 }
 

@@ -68,15 +68,55 @@ pub struct ShardFailure {
     pub error: String,
 }
 
-/// The requests of one process since its start.
+/// Requests, by the way in which they ended. A heartbeat has those of one process since its start.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq)]
 pub struct RequestCounts {
-    /// The requests that have ended.
+    /// The requests that have ended, except for the `keyless` ones.
     pub ended: u64,
-    /// Those of them that failed.
+    /// The part of `ended` that failed. It is the sum of the next four counts, which peers up to 0.4.0 leave at 0.
     pub failed: u64,
+    /// The service sent a server's error, broke the connection, or did not respond in time.
+    pub server_errors: u64,
+    /// The client gave up before the response.
+    pub abandoned: u64,
+    /// Refused, because the request could not be delivered to the service of its key's owner.
+    pub undelivered: u64,
+    /// Refused, because the service had too many requests already.
+    pub overloaded: u64,
+    /// Refused, because the request had no key that could be read.
+    pub keyless: u64,
     /// The recent 99th percentile of the time to a response, in microseconds.
     pub latency_p99_us: u32,
+}
+
+impl RequestCounts {
+    /// Returns the sum of both counts, with the higher latency.
+    #[must_use]
+    pub fn plus(self, other: Self) -> Self {
+        Self {
+            latency_p99_us: self.latency_p99_us.max(other.latency_p99_us),
+            ..self.combine(other, u64::saturating_add)
+        }
+    }
+
+    /// Returns the rise of each count since an earlier time, with the present latency.
+    #[must_use]
+    pub fn since(self, earlier: Self) -> Self {
+        self.combine(earlier, u64::saturating_sub)
+    }
+
+    fn combine(self, other: Self, operation: impl Fn(u64, u64) -> u64) -> Self {
+        Self {
+            ended: operation(self.ended, other.ended),
+            failed: operation(self.failed, other.failed),
+            server_errors: operation(self.server_errors, other.server_errors),
+            abandoned: operation(self.abandoned, other.abandoned),
+            undelivered: operation(self.undelivered, other.undelivered),
+            overloaded: operation(self.overloaded, other.overloaded),
+            keyless: operation(self.keyless, other.keyless),
+            latency_p99_us: self.latency_p99_us,
+        }
+    }
 }
 
 /// The kind of an [`Obstacle`].
@@ -115,8 +155,6 @@ pub struct Obstacle {
     pub lasted_ms: Option<u64>,
     /// The peer's words; at most [`FAILURE_CHARS_MAX`] characters.
     pub detail: String,
-    /// The revision that the peer had seen at its start; 0 if unknown.
-    pub seen_revision: Revision,
 }
 
 /// The data that a peer reports with a heartbeat.
@@ -134,6 +172,8 @@ pub struct Report {
     pub telemetry: BTreeMap<String, u64>,
     /// The revision of the peer's view of its shards.
     pub seen_revision: Revision,
+    /// The epoch of that view; 0 without a view, and from peers up to 0.4.0.
+    pub seen_epoch: u64,
     /// The epoch of the lease under which it serves; 0 without one, and from peers up to 0.3.0.
     pub lease_epoch: u64,
     /// The clusters that it can connect to.
@@ -148,4 +188,6 @@ pub struct Report {
     pub requests: Option<RequestCounts>,
     /// Its running and recent obstacles.
     pub obstacles: Vec<Obstacle>,
+    /// The reason why its router cannot follow the mesh; empty if it can.
+    pub stuck_map: String,
 }

@@ -17,6 +17,12 @@ fn scan(table: &mut Table, known: &Known, now_ms: u64) -> Findings {
         .cloned()
         .collect();
     gone.iter().for_each(|id| table.forget(id));
+    table.evaluated_ms = now_ms;
+    table.update(
+        known
+            .iter()
+            .map(|(peer, (service, stored))| (peer, service.as_ref(), *stored)),
+    );
     let (mut findings, terms) = (Findings::default(), table.terms);
     let mut services = BTreeMap::<_, (Attendance, Vec<(&PeerId, u64)>)>::new();
     let mut with_unheard = Vec::new();
@@ -32,7 +38,10 @@ fn scan(table: &mut Table, known: &Known, now_ms: u64) -> Findings {
         if service.is_some() && stored.health == Health::Alive && heartbeat.is_none() && !is_silent {
             with_unheard.push(service);
         }
-        let departing = stored.departing || heartbeat.is_some_and(|state| state.report.condition.is_stopping());
+        let departing = stored.departing
+            || heartbeat
+                .as_ref()
+                .is_some_and(|state| state.report.condition.is_stopping());
         let (counts, expired) = services.entry(service).or_default();
         if matches!(stored.health, Health::Alive | Health::Suspect) && !departing {
             let is_recent = now_ms.saturating_sub(stored.since_ms) < terms.suspect_after_ms;
@@ -46,17 +55,17 @@ fn scan(table: &mut Table, known: &Known, now_ms: u64) -> Findings {
                 Some(Health::Suspect)
             }
             Health::Alive => {
-                let has_lasted = now_ms >= stored.since_ms.max(table.since_ms) + 2 * terms.lease_ms;
+                let has_lasted = heartbeat.is_some() && now_ms >= table.survivor_at_ms(peer, *stored);
                 counts.survivors += u64::from(!departing && has_lasted);
                 None
             }
             _ if !is_silent && stored.may_serve && is_steady => Some(Health::Alive),
-            Health::Suspect if is_silent && !table.outstanding.has_lost => {
+            Health::Suspect if is_silent && !table.lease_of(peer).is_paused() => {
                 let expiry_ms = table.expiry_ms(peer, *stored);
                 if now_ms < expiry_ms {
                     findings.next_expiry_ms = Some(findings.next_expiry_ms.unwrap_or(expiry_ms).min(expiry_ms));
                 } else if !departing {
-                    expired.push((peer, stored.since_ms));
+                    expired.push((peer, table.mass_silence_end_ms(peer, *stored)));
                 }
                 (now_ms >= expiry_ms && departing).then_some(Health::Dead)
             }
@@ -75,11 +84,10 @@ fn scan(table: &mut Table, known: &Known, now_ms: u64) -> Findings {
         let detect = |silent| MassSilence::detect(silent, counts.total, terms.silent_percent_max);
         let with_returned = detect(counts.silent + counts.returned).filter(|_| !expired.is_empty());
         let silence = detect(counts.silent).or(with_returned);
-        let has_waited =
-            |since_ms: u64| service.is_some() && counts.survivors > 0 && now_ms >= since_ms + 2 * terms.lease_ms;
+        let has_waited = |end_ms: u64| service.is_some() && counts.survivors > 0 && now_ms >= end_ms;
         let dead = expired
             .into_iter()
-            .filter(|(_, since_ms)| silence.is_none() || has_waited(*since_ms));
+            .filter(|(_, end_ms)| silence.is_none() || has_waited(*end_ms));
         findings
             .transitions
             .extend(dead.map(|(peer, _)| (peer.clone(), Health::Suspect, Health::Dead)));
@@ -158,13 +166,24 @@ impl Pair {
                     suspect_after_ms: 1_000 + u64::from(choice % 7) * 1_000,
                     ..Terms::default()
                 };
-                let outstanding = OutstandingLeases {
-                    longest_ms: 8_000,
-                    has_lost: choice.is_multiple_of(5),
+                let pause = match choice % 5 {
+                    0 => Pause::Running,
+                    1 => Pause::Ended {
+                        began_ms: now_ms.saturating_sub(4_000),
+                        ended_ms: now_ms,
+                    },
+                    _ => Pause::None,
                 };
-                self.tables
-                    .iter_mut()
-                    .for_each(|table| table.set_terms(terms, outstanding));
+                let mut leases = Leases::uniform(Lease {
+                    granted_ms: terms.lease_ms,
+                    longest_ms: terms.lease_ms.max(8_000),
+                    pause,
+                });
+                let own = Lease::new(1_000 + u64::from(choice % 11) * 1_000);
+                leases.declared.insert("b".parse().unwrap(), own);
+                for table in &mut self.tables {
+                    table.set_terms(terms, leases.clone());
+                }
             }
             3 => {
                 self.known.remove(&id(number));

@@ -1,8 +1,9 @@
 //! The lengths of leases and silences.
 
 use crate::{
+    MeshState,
     clock::SLEW_MS_PER_S,
-    record::{Settings, definition},
+    record::{Peer, Settings, definition},
 };
 
 /// A process with its own lease gets `presence.drift` per this length of lease, in ms.
@@ -44,12 +45,25 @@ impl Terms {
         }
     }
 
+    /// Reads a peer's parameters from the state. It scans all namespaces.
+    #[must_use]
+    pub fn of_peer(mesh: &MeshState, peer: &Peer) -> Self {
+        Self::of(mesh.settings()).for_peer(mesh.lease_limit_ms(peer), peer.recovery().lease_ms)
+    }
+
     /// Returns the parameters for a process that may have asked for a shorter lease.
     #[must_use]
     pub fn with_lease(self, asked_ms: Option<u64>) -> Self {
-        let Some(lease_ms) = asked_ms.filter(|asked_ms| *asked_ms < self.lease_ms) else {
-            return self;
-        };
+        self.for_peer(self.lease_ms, asked_ms)
+    }
+
+    /// Returns the parameters for a process whose service has a lease of `limit_ms`, and that may have asked for less.
+    #[must_use]
+    pub fn for_peer(self, limit_ms: u64, asked_ms: Option<u64>) -> Self {
+        let lease_ms = asked_ms.map_or(limit_ms, |asked_ms| asked_ms.min(limit_ms));
+        if lease_ms == limit_ms && lease_ms >= self.lease_ms {
+            return Self { lease_ms, ..self };
+        }
         Self {
             lease_ms,
             suspect_after_ms: self.suspect_after_ms.min(lease_ms),
@@ -67,7 +81,7 @@ impl Terms {
         real_ms.saturating_add(real_ms.saturating_mul(SLEW_MS_PER_S).div_ceil(1_000))
     }
 
-    /// Returns the maximum of the setting `presence.lease`.
+    /// Returns the maximum of the setting `presence.lease`, and of a namespace's lease.
     #[must_use]
     pub fn lease_max_ms() -> u64 {
         definition("presence.lease").map_or(u64::MAX, |lease| lease.max)

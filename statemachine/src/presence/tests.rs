@@ -1,6 +1,7 @@
 #![allow(clippy::unwrap_used, clippy::expect_used)]
 
 mod leases;
+mod services;
 
 use super::*;
 
@@ -92,10 +93,23 @@ impl Fleet {
     fn elect(&mut self) {
         self.table = Table::new(Terms::default(), self.now_ms);
     }
+
+    /// Lets the same node lead again, after another one has.
+    fn reelect(&mut self) {
+        let silences = self.table.silences();
+        self.elect();
+        self.table.continue_silences(silences);
+    }
 }
 
-fn out(longest_ms: u64, has_lost: bool) -> OutstandingLeases {
-    OutstandingLeases { longest_ms, has_lost }
+/// Gives a table one lease for all peers.
+fn set_terms(table: &mut Table, terms: Terms, longest_ms: u64, pause: Pause) {
+    let usual = Lease {
+        granted_ms: terms.lease_ms,
+        longest_ms: longest_ms.max(terms.lease_ms),
+        pause,
+    };
+    table.set_terms(terms, Leases::uniform(usual));
 }
 
 #[test]
@@ -205,11 +219,11 @@ fn no_lease_is_granted_after_a_fork_until_unknown_leases_expire() {
     fleet.now_ms += 3_600_000;
     fleet.elect();
     let terms = Terms::default();
-    fleet.table.set_terms(terms, out(terms.lease_ms, true));
+    set_terms(&mut fleet.table, terms, terms.lease_ms, Pause::Running);
     fleet.leases.clear();
     fleet.seconds(67, |peer| peer != 2);
     assert_eq!((fleet.leases.len(), fleet.count(Health::Dead)), (0, 0));
-    fleet.table.set_terms(terms, out(terms.lease_ms, false));
+    set_terms(&mut fleet.table, terms, terms.lease_ms, Pause::None);
     fleet.second(|peer| peer != 2);
     assert_eq!((fleet.leases.len(), fleet.count(Health::Dead)), (2, 1));
 }
@@ -288,6 +302,20 @@ fn elections_do_not_postpone_the_death_of_a_suspect_peer() {
         fleet.seconds(3, |peer| peer != 3);
     }
     assert_eq!((fleet.count(Health::Dead), fleet.count(Health::Alive)), (1, 9));
+}
+
+#[test]
+fn leaders_that_each_last_three_seconds_suspect_a_silent_peer_but_not_a_late_one() {
+    let mut fleet = Fleet::new(10);
+    fleet.seconds(3, |_| true);
+    for leadership in 0..20 {
+        fleet.reelect();
+        // Peer 4 needs almost the whole leadership to find each leader.
+        fleet.seconds(2, |peer| peer != 3 && peer != 4);
+        fleet.second(|peer| peer != 3);
+        assert_eq!(fleet.count(Health::Alive), if leadership == 0 { 10 } else { 9 });
+    }
+    assert_eq!(fleet.count(Health::Dead), 1);
 }
 
 #[test]
@@ -444,10 +472,10 @@ fn lowering_the_lease_setting_does_not_shorten_granted_leases() {
         suspect_after_ms: 1_500,
         ..Terms::default()
     };
-    fleet.table.set_terms(short, out(10_000, false));
+    set_terms(&mut fleet.table, short, 10_000, Pause::None);
     fleet.seconds(12, |peer| peer != 3);
     assert_eq!(fleet.count(Health::Dead), 0);
-    fleet.table.set_terms(short, out(1_000, false));
+    set_terms(&mut fleet.table, short, 1_000, Pause::None);
     fleet.seconds(1, |peer| peer != 3);
     assert_eq!(fleet.count(Health::Dead), 1);
 }

@@ -38,7 +38,7 @@ pub(super) enum Pending {
     Transition(Health, Health),
     /// It is suspect, and its lease ends at this mesh time.
     Expiring(u64),
-    /// It is dead unless its service is in mass silence. It was suspected at this mesh time.
+    /// It is dead unless its service is in mass silence. With a survivor, that delays it only until this mesh time.
     Expired(u64),
 }
 
@@ -93,6 +93,14 @@ impl Verdicts {
     pub fn remove(&mut self, peer: &PeerId) {
         self.set(peer, Verdict::default());
         self.entries.remove(peer);
+    }
+
+    pub fn service_of(&self, peer: &PeerId) -> Option<&ServiceId> {
+        self.entries.get(peer)?.service.as_ref()
+    }
+
+    pub fn peers(&self) -> impl Iterator<Item = (&PeerId, ReplicatedHealth)> {
+        self.entries.iter().map(|(peer, entry)| (peer, entry.stored))
     }
 
     pub fn len(&self) -> usize {
@@ -173,7 +181,7 @@ impl Verdicts {
                 Pending::Expiring(expiry_ms) => {
                     findings.next_expiry_ms = Some(findings.next_expiry_ms.unwrap_or(expiry_ms).min(expiry_ms));
                 }
-                Pending::Expired(suspected_ms) => expired.entry(service).or_default().push((peer, suspected_ms)),
+                Pending::Expired(wait_end_ms) => expired.entry(service).or_default().push((peer, wait_end_ms)),
             }
         }
         let mut silences = Vec::new();
@@ -184,8 +192,8 @@ impl Verdicts {
             let with_returned = detect(attendance.silent + attendance.returned);
             let silence = detect(attendance.silent).or(with_returned.filter(|_| !expired.is_empty()));
             let is_bounded = service.is_some() && attendance.survivors > 0;
-            for (peer, suspected_ms) in expired {
-                if silence.is_none() || (is_bounded && now_ms >= suspected_ms + terms.mass_silence_wait_ms()) {
+            for (peer, wait_end_ms) in expired {
+                if silence.is_none() || (is_bounded && now_ms >= wait_end_ms) {
                     findings.transitions.push((peer.clone(), Health::Suspect, Health::Dead));
                 }
             }

@@ -19,15 +19,20 @@ impl MeshState {
     }
 
     /// Returns true if this is the hash of a joined peer's current secret, and no revocation covers the secret.
+    /// The secret of a dead process also ends when its key rules are outdated.
     #[must_use]
     pub fn accepts_peer_secret(&self, id: &PeerId, secret_hash: Hash) -> bool {
-        let Some(joined) = self.peer(id).and_then(|peer| peer.joined.as_deref()) else {
+        let Some(peer) = self.peer(id) else {
+            return false;
+        };
+        let Some(joined) = peer.joined.as_deref() else {
             return false;
         };
         let of_credential = self.revocation(&joined.subject);
         joined.secret_hash == Some(secret_hash)
             && !of_credential.is_some_and(|revocation| revocation.covers(joined.credential_issued_s))
             && !self.is_peer_revoked(id, joined)
+            && !self.has_outdated_keys(peer)
     }
 
     /// Returns true if the peer's own subject was revoked after this process joined.

@@ -3,7 +3,7 @@
 //! A rule `approvals.<action>` protects the effect of that action. Any other action with the same effect falls under
 //! the rule too, and the strictest rule applies. A new action needs a rule in
 //! [`record::config`](crate::record::Settings), a row in `IMPLIED_RULES`, or a justification in [`UNPROTECTED`]. A
-//! test checks every action of the contract.
+//! test checks every action of the contract. The setting `tickets.actions` names the same rules, and covers the same actions.
 
 use crate::{
     MeshState,
@@ -65,6 +65,7 @@ pub const UNPROTECTED: &[(&str, &str)] = &[
     ),
     ("peers.join", "adds capacity, as `peers.register` does"),
     ("peers.leave", "reports that the caller has already stopped"),
+    ("peers.report_unsaved", "reports a loss that has already happened"),
     (
         "peers.cordon",
         "leaves every shard where it is; `peers.drain` applies if the peer owns none",
@@ -126,69 +127,80 @@ impl Direction {
     }
 }
 
+/// A failover promotes one cluster and demotes another, so it counts as both.
+pub const FAILOVER: [&str; 2] = ["clusters.promote", "clusters.demote"];
+
+/// Returns the names of the rules at a feature level, without `approvals.`.
+pub(crate) fn rule_names(level: u32) -> impl Iterator<Item = &'static str> {
+    let rules = DEFINITIONS
+        .iter()
+        .filter(move |rule| rule.unit == SettingUnit::Approvers && rule.level <= level);
+    rules.filter_map(|rule| rule.name.strip_prefix("approvals."))
+}
+
+/// Returns the action itself, and the other rules that cover it.
+pub(super) fn covering_rules(action: &str, level: u32) -> impl Iterator<Item = &str> {
+    let implied = IMPLIED_RULES
+        .iter()
+        .filter(move |(found, _, since)| *found == action && *since <= level);
+    implied.map(|(_, rule, _)| *rule).chain([action])
+}
+
 /// Returns the approvers that an action needs under the current rules.
 #[must_use]
 pub fn approvers(mesh: &MeshState, action: &str) -> Approvers {
-    let (settings, level) = (mesh.settings(), mesh.feature_level());
-    let implied = IMPLIED_RULES
-        .iter()
-        .filter(|(found, _, since)| *found == action && *since <= level);
-    implied
-        .map(|(_, rule, _)| settings.approvers(rule, level))
-        .fold(settings.approvers(action, level), Approvers::max)
+    let level = mesh.feature_level();
+    covering_rules(action, level)
+        .map(|rule| mesh.settings().approvers(rule, level))
+        .fold(Approvers::None, Approvers::max)
 }
 
-/// Returns the approvers of a failover. It promotes one cluster and demotes another, so both rules apply.
-pub(crate) fn approvers_of_failover(mesh: &MeshState) -> Approvers {
-    approvers(mesh, "clusters.promote").max(approvers(mesh, "clusters.demote"))
+/// Returns the approvers of a request that also counts as other actions.
+pub(crate) fn strictest_approvers(mesh: &MeshState, action: &str, also: &[&str]) -> Approvers {
+    let others = also.iter().map(|other| approvers(mesh, other));
+    others.fold(approvers(mesh, action), Approvers::max)
 }
 
 /// Returns the approvers that an action needs on a cluster that cannot stage requests.
 #[must_use]
 pub fn endorsers(mesh: &MeshState, action: &str) -> Approvers {
     match action {
-        "clusters.promote" => approvers_of_failover(mesh),
+        "clusters.promote" => strictest_approvers(mesh, action, &FAILOVER),
         _ => approvers(mesh, action),
     }
 }
 
-/// Returns the approvers of an action that may be part of a drain by hand: a cordon and moves, in either order.
-pub(crate) fn approvers_of_manual_drain(mesh: &MeshState, action: &str, is_part: bool) -> Approvers {
-    let own = approvers(mesh, action);
-    match is_part && mesh.feature_level() >= MANUAL_DRAIN_LEVEL {
-        true => own.max(approvers(mesh, "peers.drain")),
-        false => own,
-    }
+/// Returns `peers.drain` for a request that is part of a drain by hand: a cordon and moves, in either order.
+pub(crate) fn actions_of_manual_drain(mesh: &MeshState, is_part: bool) -> Vec<&'static str> {
+    Vec::from_iter((is_part && mesh.feature_level() >= MANUAL_DRAIN_LEVEL).then_some("peers.drain"))
 }
 
-/// Returns the approvers that a change of settings needs, in addition to the rule for changing settings. `after` holds
-/// the overrides after the change.
-pub(crate) fn approvers_of_settings(mesh: &MeshState, after: &Overrides) -> Approvers {
-    let value = |name: &str, default: u64| after.get(name).copied().unwrap_or(default);
-    let changed = |name: &str| {
-        let definition = DEFINITIONS.iter().find(|definition| definition.name == name)?;
-        Some((
-            mesh.settings().get(name)?,
-            value(definition.stored_name(), definition.default),
-        ))
-    };
-    // Relaxing an approval rule needs the approvers of that rule.
+/// Returns the actions whose effect a change of settings can have. `after` holds the overrides after the change.
+pub(crate) fn actions_of_settings(mesh: &MeshState, after: &Overrides) -> Vec<&'static str> {
+    if mesh.feature_level() < EXTENDED_RULES_LEVEL {
+        return Vec::new();
+    }
+
+    let reached = PROTECTED_SETTINGS.iter().filter(|(name, direction, _)| {
+        old_and_new_value(mesh, after, name).is_some_and(|(old, new)| direction.matches(old, new))
+    });
+    reached.map(|(_, _, action)| *action).collect()
+}
+
+/// Returns the approvers of the rules that a change of settings relaxes.
+pub(crate) fn approvers_of_relaxed_rules(mesh: &MeshState, after: &Overrides) -> Approvers {
     let rules = DEFINITIONS.iter().filter(|rule| rule.unit == SettingUnit::Approvers);
-    let weakened = rules.filter_map(|rule| {
-        let (old, new) = changed(rule.name)?;
+    let relaxed = rules.filter_map(|rule| {
+        let (old, new) = old_and_new_value(mesh, after, rule.name)?;
         (new < old).then_some(Approvers::from_setting(old))
     });
-    let protects = |(name, direction, rule): &(&str, Direction, &str)| {
-        let (old, new) = changed(name)?;
-        direction.matches(old, new).then(|| approvers(mesh, rule))
-    };
-    let reached = PROTECTED_SETTINGS
-        .iter()
-        .filter(|_| mesh.feature_level() >= EXTENDED_RULES_LEVEL);
-    weakened
-        .chain(reached.filter_map(protects))
-        .max()
-        .unwrap_or(Approvers::None)
+    relaxed.fold(Approvers::None, Approvers::max)
+}
+
+fn old_and_new_value(mesh: &MeshState, after: &Overrides, name: &str) -> Option<(u64, u64)> {
+    let definition = DEFINITIONS.iter().find(|definition| definition.name == name)?;
+    let new = after.get(definition.stored_name()).copied();
+    Some((mesh.settings().get(name)?, new.unwrap_or(definition.default)))
 }
 
 /// Returns true if the actor is the name of a certificate that is not bound to a subject.
@@ -204,16 +216,7 @@ pub(crate) fn are_comparable(one: &str, other: &str) -> bool {
 /// Returns true if an action falls under a rule.
 #[must_use]
 pub fn is_protected(action: &str) -> bool {
-    let has_rule = |action: &str| {
-        let rules = DEFINITIONS.iter().filter(|rule| rule.unit == SettingUnit::Approvers);
-        rules
-            .filter_map(|rule| rule.name.strip_prefix("approvals."))
-            .any(|rule| rule == action)
-    };
-    has_rule(action)
-        || IMPLIED_RULES
-            .iter()
-            .any(|(found, rule, _)| *found == action && has_rule(rule))
+    covering_rules(action, u32::MAX).any(|rule| rule_names(u32::MAX).any(|name| name == rule))
 }
 
 #[cfg(test)]

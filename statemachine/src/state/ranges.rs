@@ -139,7 +139,9 @@ impl MeshState {
         })
     }
 
-    pub(crate) fn numbered(&self, namespace: &NamespaceId, index: u32) -> Option<&Shard> {
+    /// Returns the shard that has a number now. In an elastic namespace, other keys may have had that number before.
+    #[must_use]
+    pub fn numbered(&self, namespace: &NamespaceId, index: u32) -> Option<&Shard> {
         let namespace = namespace.clone();
         self.shard(&ShardId { namespace, index })
     }

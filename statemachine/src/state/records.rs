@@ -5,7 +5,7 @@ use std::sync::Arc;
 use super::{MeshState, Row};
 use crate::{
     Effects, Hash, Record, Revision, Unit,
-    record::{Config, Kind, Meta, OperationState, Rebalancer, ShardId, Topology},
+    record::{Config, Kind, Meta, OperationState, Rebalancer, ShardId, Topology, Unwatched},
 };
 
 impl MeshState {
@@ -51,6 +51,11 @@ impl MeshState {
                 .map(|row| Record::Session(row.record.clone())),
             Kind::Revocation => Some(Record::Revocation(self.revocations.get(id)?.record.clone())),
             Kind::Observations => Some(Record::Observations(self.shards.observations.get(id)?.record.clone())),
+            Kind::Unsaved => Some(Record::Unsaved(self.shards.unsaved.get(id)?.record.clone())),
+            Kind::Unwatched => {
+                let row = self.shards.unwatched.as_ref().filter(|_| id == Unwatched::ID)?;
+                Some(Record::Unwatched(row.record.clone()))
+            }
             Kind::Namespace => {
                 let row = self.shards.namespaces.get(id);
                 row.map(|row| Record::Namespace(row.record.clone()))
@@ -118,6 +123,8 @@ impl MeshState {
             Kind::Session => self.sessions.remove(&Hash::parse(id)?).map(|row| row.hash),
             Kind::Revocation => self.revocations.remove(id).map(|row| row.hash),
             Kind::Observations => self.shards.observations.remove(id).map(|row| row.hash),
+            Kind::Unsaved => self.shards.unsaved.remove(id).map(|row| row.hash),
+            Kind::Unwatched => self.shards.unwatched.take().map(|row| row.hash),
             Kind::Namespace => self.shards.namespaces.remove(id).map(|row| row.hash),
             Kind::Shard => {
                 let id = id.parse().ok()?;
@@ -175,6 +182,11 @@ impl MeshState {
                 let all = &mut self.shards.observations;
                 Some(all.insert(record.namespace.clone(), Row { record, hash })?.hash)
             }
+            Record::Unsaved(record) => {
+                let all = &mut self.shards.unsaved;
+                Some(all.insert(record.namespace.clone(), Row { record, hash })?.hash)
+            }
+            Record::Unwatched(record) => self.shards.unwatched.replace(Row { record, hash }).map(|row| row.hash),
             Record::Namespace(record) => {
                 let namespaces = &mut self.shards.namespaces;
                 namespaces

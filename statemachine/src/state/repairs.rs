@@ -1,44 +1,49 @@
-//! The crash brake: an index of the shards that a repair has moved, and of those whose new owner then crashed.
+//! The crash brake: an index of the shards whose owners have crashed, and of those that must wait for their next owner.
 //!
 //! Every node builds it from units as they are committed, so a new leader has it too. It is not stored. It therefore
-//! differs between nodes, and apply must never read it.
+//! differs between nodes, and apply must never read it. The rule itself is in `streak`.
+
+mod streak;
 
 use imbl::OrdMap;
-use statemachine_rules::backoff::Backoff;
 
+use self::streak::{Crash, PROBATION_MAX_MS, Streak};
 use super::MeshState;
 use crate::{
-    Event, Outcome, Record, Unit,
+    Event, Outcome, Record, ServiceId, Unit,
     record::{Health, MoveCause, Peer, Shard, ShardId},
 };
 
-/// A crash within this time after a repair counts against the repaired shards, in ms.
-const CRASH_WITHIN_MS: u64 = 5_000;
-/// The first and the longest wait after such a crash. Each further crash doubles it.
-const WAIT: Backoff = Backoff::from_secs(15, 300);
+/// A service's last crash is forgotten after this time, in ms. It covers a slow takeover and the probation after it.
+const CRASH_KEPT_MS: u64 = 2 * PROBATION_MAX_MS;
 
-/// Each map has at most one entry per shard.
+/// Each map has at most one entry per shard, or per service.
 #[derive(Debug, Default, Clone)]
 pub(super) struct Repairs {
-    /// The time after each shard's last repair in which a crash counts against it.
-    probations: OrdMap<ShardId, Period>,
-    /// The wait of each shard whose present owner crashed in that time.
-    brakes: OrdMap<ShardId, Period>,
-}
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Period {
-    until_ms: u64,
-    /// The number of owners in a row that crashed soon after they got the shard.
-    crashes: u32,
+    /// The latest streak of each shard that has lost an owner.
+    streaks: OrdMap<ShardId, Streak>,
+    /// The mesh time until which a shard waits, if it is blamed for its present owner's crash.
+    brakes: OrdMap<ShardId, u64>,
+    /// The mesh time of each service's last crash.
+    last_crashes: OrdMap<ServiceId, u64>,
 }
 
 impl Repairs {
-    /// Passes probations on to the shards that replace others, so that a split or merge does not release the brake.
+    /// Passes streaks on to the shards that replace others, so that a split or merge does not release the brake.
     fn inherit(&mut self, old: &[&ShardId], new: &[ShardId]) {
-        if let Some(probation) = old.iter().filter_map(|id| self.probations.get(*id)).max().copied() {
-            self.probations.extend(new.iter().map(|id| (id.clone(), probation)));
+        let streaks = old.iter().filter_map(|id| self.streaks.get(*id)).copied();
+        if let Some(streak) = streaks.max_by_key(Streak::severity) {
+            self.streaks.extend(new.iter().map(|id| (id.clone(), streak)));
         }
+    }
+
+    /// Notes a service's crash, and returns the mesh time of its previous one.
+    fn replace_last_crash(&mut self, service: &ServiceId, now_ms: u64) -> Option<u64> {
+        let all = std::mem::take(&mut self.last_crashes).into_iter();
+        self.last_crashes = all
+            .filter(|(_, at_ms)| now_ms.saturating_sub(*at_ms) <= CRASH_KEPT_MS)
+            .collect();
+        self.last_crashes.insert(service.clone(), now_ms)
     }
 }
 
@@ -62,7 +67,7 @@ impl MeshState {
                     self.index_new_process(before, after, now_ms);
                 }
                 (Some(Record::Shard(before)), None) => {
-                    self.repairs.probations.remove(&before.id);
+                    self.repairs.streaks.remove(&before.id);
                     self.repairs.brakes.remove(&before.id);
                 }
                 (Some(Record::Peer(before)), Some(Record::Peer(after)))
@@ -86,37 +91,45 @@ impl MeshState {
                 .as_ref()
                 .is_some_and(|moving| moving.cause == MoveCause::Died);
         if brake.is_some() || (was_unserved && before.owner != after.owner) {
-            let probation = Period {
-                until_ms: now_ms.saturating_add(CRASH_WITHIN_MS),
-                crashes: brake.map_or(0, |brake| brake.crashes),
-            };
-            self.repairs.probations.insert(before.id.clone(), probation);
+            // After a death that was no proven crash, the streak begins anew.
+            let streak = self.repairs.streaks.get(&before.id).copied();
+            let streak = streak.filter(Streak::awaits_takeover).unwrap_or_default();
+            self.repairs
+                .streaks
+                .insert(before.id.clone(), streak.after_takeover(now_ms));
         }
     }
 
+    /// Adds a peer's crash to the streak of each of its shards.
     fn index_crash(&mut self, peer: &Peer, now_ms: u64) {
-        let brakes = Vec::from_iter(self.owned_by(&peer.id).filter_map(|id| {
-            let probation = self
-                .repairs
-                .probations
-                .get(id)
-                .filter(|probation| now_ms <= probation.until_ms)?;
-            let wait_ms = WAIT.delay_ms(probation.crashes);
-            let brake = Period {
-                until_ms: now_ms.saturating_add(wait_ms),
-                crashes: probation.crashes.saturating_add(1),
-            };
-            Some((id.clone(), brake))
-        }));
-        self.repairs.brakes.extend(brakes);
+        let Some(service) = peer.service() else { return };
+        let shards = Vec::from_iter(self.owned_by(&peer.id).cloned());
+        let others_dead = self.dead_peers(service.as_str()).filter(|(_, id)| *id != peer.id);
+        let dead = others_dead.count() as u64 + 1;
+        let crash = Crash {
+            at_ms: now_ms,
+            previous_ms: self.repairs.replace_last_crash(service, now_ms),
+            shards: shards.len() as u64,
+            survivors: self.joined_count(service.as_str()).saturating_sub(dead),
+        };
+
+        for id in shards {
+            let before = self.repairs.streaks.get(&id).copied().unwrap_or_default();
+            let streak = before.after_crash(crash);
+            if let Some(until_ms) = streak.wait_until_ms() {
+                self.repairs.brakes.insert(id.clone(), until_ms);
+            }
+            self.repairs.streaks.insert(id, streak);
+        }
     }
 
-    /// Returns true if a shard waits because its owner crashed soon after a repair.
-    pub(crate) fn is_braked(&self, id: &ShardId, now_ms: u64) -> bool {
+    /// Returns true if a shard waits because crashes have followed it from owner to owner.
+    #[must_use]
+    pub fn is_braked(&self, id: &ShardId, now_ms: u64) -> bool {
         if statemachine_rules::is_planted("unbraked-crash") {
             return false;
         }
-        self.repairs.brakes.get(id).is_some_and(|brake| now_ms < brake.until_ms)
+        self.repairs.brakes.get(id).is_some_and(|until_ms| now_ms < *until_ms)
     }
 
     /// Returns the shards for which [`Self::is_braked`] holds.

@@ -64,7 +64,7 @@ impl State {
         let newer = self.cluster.fence().filter(|fence| fence.term > self.mesh.term());
         let (active, epoch) = match newer.map(|fence| (&fence.cause, fence.term.epoch)) {
             Some((FenceCause::Superseded { by }, epoch)) => (Some(by), epoch),
-            Some((FenceCause::Recovered, epoch)) => (None, epoch),
+            Some((FenceCause::Recovered | FenceCause::RolledBack, epoch)) => (None, epoch),
             None => (self.mesh.active_cluster(), self.mesh.epoch()),
         };
         let active = active.filter(|active| Some(*active) != self.cluster.cluster());

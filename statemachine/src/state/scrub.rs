@@ -137,6 +137,8 @@ impl MeshState {
         );
         let observations = self.shards.observations.values();
         let records = records.chain(observations.map(|row| row.with_hash(Record::Observations)));
+        let records = records.chain(self.shards.unsaved.values().map(|row| row.with_hash(Record::Unsaved)));
+        let records = records.chain(self.shards.unwatched.iter().map(|row| row.with_hash(Record::Unwatched)));
         let records = records.chain(self.sessions.values().map(|row| row.with_hash(Record::Session)));
         let records = records.chain(self.revocations.values().map(|row| row.with_hash(Record::Revocation)));
         let mut records = records.chain(self.checkpoints.values().map(|row| row.with_hash(Record::Checkpoint)));

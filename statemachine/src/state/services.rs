@@ -152,13 +152,15 @@ impl MeshState {
     }
 
     /// Returns the time at which the last peer of a stopped service left.
-    pub(crate) fn stopped_wall_ms(&self, service: &str) -> Option<u64> {
+    #[must_use]
+    pub fn stopped_wall_ms(&self, service: &str) -> Option<u64> {
         let last = self.last_peer(service).filter(|peer| peer.is_stopped())?;
         Some(last.meta.changed_wall_ms)
     }
 
     /// Returns the join of a service's oldest process, or of its last one if none runs. `None` if the service is stopped.
-    pub(crate) fn running_since_wall_ms(&self, service: &str) -> Option<u64> {
+    #[must_use]
+    pub fn running_since_wall_ms(&self, service: &str) -> Option<u64> {
         let joined_ms = |peer: &Peer| peer.joined.as_ref().map(|joined| joined.at.wall_ms);
         match self.last_peer(service) {
             Some(last) => joined_ms(last).filter(|_| !last.is_stopped()),

@@ -7,7 +7,7 @@ use imbl::{OrdMap, OrdSet};
 use super::{MeshState, Row, by_peer::ByPeer, ranges::Ranges};
 use crate::{
     Hash, NamespaceId, PeerId,
-    record::{FencingToken, Namespace, Observations, Shard, ShardId, ShardStatus},
+    record::{FencingToken, Namespace, Observations, Shard, ShardId, ShardStatus, Unsaved, Unwatched},
     selector::Selector,
 };
 
@@ -17,6 +17,8 @@ pub(super) struct Shards {
     pub(super) namespaces: OrdMap<NamespaceId, Row<Namespace>>,
     pub(super) all: OrdMap<ShardId, Row<Shard>>,
     pub(super) observations: OrdMap<NamespaceId, Row<Observations>>,
+    pub(super) unsaved: OrdMap<NamespaceId, Row<Unsaved>>,
+    pub(super) unwatched: Option<Row<Unwatched>>,
     owned: ByPeer,
     replicated: ByPeer,
     read: ByPeer,
@@ -267,7 +269,7 @@ impl MeshState {
     }
 
     /// Returns the shards of one namespace that have no owner, in order.
-    pub(crate) fn unowned_in<'a>(&'a self, namespace: &'a NamespaceId) -> impl Iterator<Item = &'a ShardId> {
+    pub fn unowned_in<'a>(&'a self, namespace: &'a NamespaceId) -> impl Iterator<Item = &'a ShardId> {
         let first = ShardId {
             namespace: namespace.clone(),
             index: 0,
@@ -277,12 +279,12 @@ impl MeshState {
     }
 
     /// Returns the disabled shards, in order.
-    pub(crate) fn disabled_shards(&self) -> impl Iterator<Item = &Shard> {
+    pub fn disabled_shards(&self) -> impl Iterator<Item = &Shard> {
         self.shards.disabled.iter().filter_map(|id| self.shard(id))
     }
 
     /// Returns the namespaces in which a peer owns a shard. It reads one shard of each.
-    pub(crate) fn owned_namespaces<'a>(&'a self, peer: &'a PeerId) -> impl Iterator<Item = &'a Namespace> {
+    pub fn owned_namespaces<'a>(&'a self, peer: &'a PeerId) -> impl Iterator<Item = &'a Namespace> {
         let first = self.owned_by(peer).next().map(|id| id.namespace.clone());
         let ids = std::iter::successors(first, |namespace| {
             let end = ShardId {
@@ -295,7 +297,7 @@ impl MeshState {
     }
 
     /// Returns a peer's shards in one namespace.
-    pub(crate) fn owned_in(&self, peer: &PeerId, namespace: &NamespaceId) -> impl Iterator<Item = &Arc<Shard>> {
+    pub fn owned_in(&self, peer: &PeerId, namespace: &NamespaceId) -> impl Iterator<Item = &Arc<Shard>> {
         self.shards.owned.within(peer, namespace).filter_map(|id| self.row(id))
     }
 
@@ -303,6 +305,18 @@ impl MeshState {
     #[must_use]
     pub fn observations(&self, id: &NamespaceId) -> Option<&Arc<Observations>> {
         self.shards.observations.get(id).map(|row| &row.record)
+    }
+
+    /// Returns the latest period in which no leader watched the owners.
+    #[must_use]
+    pub fn unwatched(&self) -> Option<&Unwatched> {
+        self.shards.unwatched.as_ref().map(|row| &*row.record)
+    }
+
+    /// Returns a namespace's reports of unsaved changes.
+    #[must_use]
+    pub fn unsaved(&self, id: &NamespaceId) -> Option<&Unsaved> {
+        self.shards.unsaved.get(id).map(|row| &*row.record)
     }
 
     /// Returns a namespace's under-replicated shards. If there are any, it iterates over all of the namespace's shards.

@@ -60,6 +60,8 @@ pub enum Step {
     Plan(PlanStep),
     /// A command on an elastic namespace, or one that leads up to it.
     Elastic(ElasticStep),
+    /// A command that needs no state to be built.
+    Ready(Box<Command>),
 }
 
 /// Valid values, including limits below the mesh's current usage, and one value that is out of range.
@@ -132,6 +134,7 @@ pub fn step() -> impl Strategy<Value = (Step, Option<u8>)> {
         1 => prop_oneof![Just(Step::Revoke), Just(Step::LiftRevocation)],
         16 => generator::step().prop_map(Step::Plan),
         16 => elastic::step().prop_map(Step::Elastic),
+        4 => crate::request_rules::generator::command().prop_map(|command| Step::Ready(command.into())),
     ];
     (step, proptest::option::weighted(0.3, 0_u8..6))
 }
@@ -202,6 +205,7 @@ pub fn command(step: &Step, world: &World) -> Option<Command> {
     let state = &world.state;
     let running = state.mesh.running_operations().next();
     Some(match step {
+        Step::Ready(command) => Command::clone(command),
         Step::Register(n) => register(*n),
         Step::Deregister(n) => DeregisterPeer { id: peer_id(*n) }.into(),
         Step::Cordon(n) => CordonPeer { id: peer_id(*n) }.into(),

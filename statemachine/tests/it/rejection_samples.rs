@@ -11,7 +11,41 @@ use statemachine::{
 
 /// Returns at least one sample of every rejection. Add samples of new rejections here.
 pub fn all() -> Vec<Rejection> {
-    of_level_5()
+    of_level_5().into_iter().chain(added_in_level_6()).collect()
+}
+
+/// Returns the samples that feature level 6 has added, in the order of `texts-level-6-rejections.txt`.
+pub fn added_in_level_6() -> Vec<Rejection> {
+    let namespace = NamespaceId::new("orders").unwrap();
+    let peer = PeerId::new("p1").unwrap();
+    vec![
+        Rejection::RulesContradicted {
+            namespace: namespace.clone(),
+            flag: "--key".to_owned(),
+            own: vec!["path:1".to_owned()],
+            declared: vec!["path:2".to_owned(), "header:tenant".to_owned()],
+        },
+        Rejection::KeyRulesOutdated {
+            namespace: namespace.clone(),
+        },
+        Rejection::KeyRulesInUse {
+            namespace: namespace.clone(),
+            peer: peer.clone(),
+            keys: vec!["path:2".to_owned()],
+            peers: 3,
+        },
+        Rejection::KeyRulesUnknown {
+            namespace,
+            peer,
+            peers: 3,
+        },
+        Rejection::TicketRequired {
+            action: "peers.drain".to_owned(),
+            ticket: "later".to_owned(),
+            pattern: "CHG-{number}".to_owned(),
+            example: "CHG-1".to_owned(),
+        },
+    ]
 }
 
 /// Returns the samples of feature level 5, in the order of `texts-level-5-rejections.txt`.

@@ -4,6 +4,7 @@
 //! Each line of a golden file is one unit: its action, its outcome, its texts, and a prefix of its hash.
 
 mod mesh;
+mod request_rules;
 mod services;
 mod shards;
 mod variants;
@@ -125,6 +126,13 @@ fn texts_of_level_5_are_those_of_the_fourth_release() {
     let mut script = Script::at_level(5);
     services::level_5(&mut script);
     golden("texts-level-5-services.txt", &script.text);
+}
+
+#[test]
+fn texts_that_level_6_has_added_are_pinned() {
+    let mut script = Script::at_level(6);
+    request_rules::level_6(&mut script);
+    golden("texts-level-6-request-rules.txt", &script.text);
 }
 
 fn all_scenarios(level: u32) -> String {

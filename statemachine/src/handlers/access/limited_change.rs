@@ -94,6 +94,10 @@ impl Handler for LimitedChange {
         }
     }
 
+    fn also_counts_as(&self, mesh: &MeshState) -> Vec<&'static str> {
+        self.inner().also_counts_as(mesh)
+    }
+
     fn approvers(&self, mesh: &MeshState) -> Approvers {
         self.inner().approvers(mesh).max(self.namespace_approvers(mesh))
     }

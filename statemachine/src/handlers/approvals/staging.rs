@@ -201,7 +201,9 @@ fn is_housekeeping(kind: Kind) -> bool {
         | Kind::Session
         | Kind::Plan
         | Kind::PlanBody
-        | Kind::Observations => true,
+        | Kind::Observations
+        | Kind::Unsaved
+        | Kind::Unwatched => true,
         Kind::Mesh
         | Kind::Peer
         | Kind::Cluster

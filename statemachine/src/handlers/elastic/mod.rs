@@ -31,7 +31,7 @@ fn require_elastic_shard<'a>(view: &View<'a>, id: &ShardId) -> Result<ElasticSha
 }
 
 /// Returns an elastic namespace with its settings, or the rejection.
-fn require_elastic<'a>(view: &View<'a>, id: &NamespaceId) -> Result<(&'a Namespace, Elastic), Rejection> {
+pub(super) fn require_elastic<'a>(view: &View<'a>, id: &NamespaceId) -> Result<(&'a Namespace, Elastic), Rejection> {
     let namespace = require_namespace(view, id)?;
     let is_elastic = namespace.elastic.is_some();
     let kind = if is_elastic { "elastic" } else { "fixed" };

@@ -5,11 +5,20 @@ use std::sync::Arc;
 
 use super::{fence::fence_batch, forget::forget};
 use crate::{
-    Effects, Event, Handler, JoinPeer, JoinPeerWithLease, JoinPeerWithRanges, Record, Rejection, Rule, ServiceId, View,
-    check,
-    handlers::check_quota,
-    record::{Health, JoinedProcess, Kind, Namespace, NamespacePhase, Peer, PeerSpec, Recovery},
+    Effects, Event, Handler, JoinPeer, JoinPeerWithLease, JoinPeerWithRanges, JoinPeerWithRules, Record, Rejection,
+    Revision, Rule, ServiceId, View, check,
+    handlers::{check_quota, check_rules_size},
+    record::{Health, JoinedProcess, Kind, Namespace, NamespacePhase, Peer, PeerRules, PeerSpec, Recovery},
 };
+
+/// The parts of a join that later feature levels have added.
+#[derive(Default, Clone, Copy)]
+struct JoinOptions<'a> {
+    lease_ms: Option<u64>,
+    accepts_ranges: bool,
+    requests: Option<&'a PeerRules>,
+    last_heartbeat: Option<Revision>,
+}
 
 impl Handler for JoinPeer {
     fn action(&self) -> &'static str {
@@ -37,7 +46,7 @@ impl Handler for JoinPeer {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        self.join(view, None, false)
+        self.join(view, JoinOptions::default())
     }
 }
 
@@ -59,7 +68,11 @@ impl Handler for JoinPeerWithLease {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        self.join.join(view, Some(self.lease_ms), false)
+        let options = JoinOptions {
+            lease_ms: Some(self.lease_ms),
+            ..JoinOptions::default()
+        };
+        self.join.join(view, options)
     }
 }
 
@@ -81,13 +94,56 @@ impl Handler for JoinPeerWithRanges {
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
-        self.join.join(view, self.lease_ms, true)
+        let options = JoinOptions {
+            lease_ms: self.lease_ms,
+            accepts_ranges: true,
+            ..JoinOptions::default()
+        };
+        self.join.join(view, options)
+    }
+}
+
+impl Handler for JoinPeerWithRules {
+    fn action(&self) -> &'static str {
+        self.join.action()
+    }
+
+    fn target(&self) -> Option<(Kind, String)> {
+        self.join.target()
+    }
+
+    fn min_feature_level(&self) -> u32 {
+        6
+    }
+
+    fn rules(&self) -> &'static [&'static Rule] {
+        &[
+            check::FIELDS_VALID,
+            check::SERVICE_EXISTS,
+            check::CLIENT_SUPPORTED,
+            check::RULES_AGREE,
+            check::NAME_OF_SERVICE,
+            check::NAME_FREE,
+            check::JOINED_BELOW_LIMIT,
+            check::PEERS_BELOW_LIMIT,
+        ]
+    }
+
+    fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
+        let options = JoinOptions {
+            lease_ms: self.lease_ms,
+            accepts_ranges: self.accepts_ranges,
+            requests: Some(&self.requests),
+            last_heartbeat: self.last_heartbeat,
+        };
+        self.join.join(view, options)
     }
 }
 
 impl JoinPeer {
-    fn join(&self, view: &View<'_>, lease_ms: Option<u64>, accepts_ranges: bool) -> Result<Effects, Rejection> {
-        view.check_result(check::FIELDS_VALID, self.check_fields(view, lease_ms))?;
+    fn join(&self, view: &View<'_>, options: JoinOptions<'_>) -> Result<Effects, Rejection> {
+        let accepts_ranges = options.accepts_ranges;
+        view.check_result(check::FIELDS_VALID, self.check_fields(view, options.lease_ms))?;
         let exists = view.mesh.has_service(&self.service);
         view.check(check::SERVICE_EXISTS, u8::from(exists), 1, exists, || {
             Rejection::ServiceUnknown {
@@ -95,10 +151,16 @@ impl JoinPeer {
             }
         })?;
         self.check_supported(view, accepts_ranges)?;
+        if let Some(requests) = options.requests {
+            view.check_result(
+                check::RULES_AGREE,
+                self.check_rules(view, requests, options.last_heartbeat),
+            )?;
+        }
         let Some(before) = view.mesh.peer(&self.id) else {
             let evicted = self.make_room(view)?;
             let peer = Peer::new(self.id.clone(), self.spec.clone());
-            return Ok(self.assign_name(view, peer, lease_ms, accepts_ranges).and(evicted));
+            return Ok(self.assign_name(view, peer, options).and(evicted));
         };
         let holder = before.service().map_or("a registered peer", ServiceId::as_str);
         let is_own = before.service() == Some(&self.service);
@@ -120,13 +182,14 @@ impl JoinPeer {
             if before.accepts_ranges() && !accepts_ranges {
                 self.check_inherits_no_ranges(view)?;
             }
-            return Ok(self.assign_name(view, after, lease_ms, accepts_ranges));
+            return Ok(self.assign_name(view, after, options));
         };
         after.joined = Some(Arc::new(JoinedProcess {
             subject: view.origin.actor.clone(),
             credential_issued_s: self.credential_issued_s,
             // Its first join may have come before feature level 4.
             accepts_ranges: joined.accepts_ranges || accepts_ranges,
+            requests: options.requests.or(before.requests()).cloned().map(Arc::new),
             ..joined.clone()
         }));
         Ok(match after == *before {
@@ -161,6 +224,38 @@ impl JoinPeer {
                 "nonce",
                 "its secret was revoked; restart the process",
             ));
+        }
+        Ok(())
+    }
+
+    /// Rejects a process whose rules contradict those of its namespace, or may have come to do so since it has started.
+    fn check_rules(&self, view: &View<'_>, own: &PeerRules, last_heartbeat: Option<Revision>) -> Result<(), Rejection> {
+        check_rules_size(&own.rules)?;
+        let namespace = view.mesh.namespace(&own.namespace);
+        let Some(namespace) = namespace.filter(|one| one.service_name() == self.service.as_str()) else {
+            let why = format!("service `{}` has no namespace `{}`", self.service, own.namespace);
+            return Err(Rejection::invalid("requestsNamespace", why));
+        };
+
+        let declared = &namespace.requests;
+        if let Some(list) = declared.rules.contradicted_by(&own.rules) {
+            return Err(Rejection::RulesContradicted {
+                namespace: namespace.id.clone(),
+                flag: list.flag().to_owned(),
+                own: own.rules.list(list).to_vec(),
+                declared: declared.rules.list(list).to_vec(),
+            });
+        }
+
+        // A process that joins again may repeat the rules of its first join, although it has taken appended ones since.
+        // Its record identifies it, and after the record is forgotten, its last heartbeat does.
+        let record = view.mesh.peer(&self.id);
+        let has_outdated_record =
+            record.is_some_and(|peer| self.as_same_process(peer).is_some() && view.mesh.has_outdated_keys(peer));
+        let missed_replacement = last_heartbeat.is_some_and(|revision| revision < declared.keys_replaced);
+        if has_outdated_record || (missed_replacement && !own.rules.keys.is_empty()) {
+            let namespace = namespace.id.clone();
+            return Err(Rejection::KeyRulesOutdated { namespace });
         }
         Ok(())
     }
@@ -237,9 +332,9 @@ impl JoinPeer {
     }
 
     /// Gives the name to the new process. The peer's status stays, and its shards get new tokens.
-    fn assign_name(&self, view: &View<'_>, mut peer: Peer, lease_ms: Option<u64>, accepts_ranges: bool) -> Effects {
+    fn assign_name(&self, view: &View<'_>, mut peer: Peer, options: JoinOptions<'_>) -> Effects {
         let recovery = Recovery {
-            lease_ms,
+            lease_ms: options.lease_ms,
             early_deaths: early_deaths(view, &peer),
             ..Recovery::default()
         };
@@ -253,7 +348,8 @@ impl JoinPeer {
             at: view.stamp,
             fenced_through: None,
             recovery,
-            accepts_ranges,
+            accepts_ranges: options.accepts_ranges,
+            requests: options.requests.cloned().map(Arc::new),
         };
         fence_batch(view, peer, joined).event(Event::PeerJoined(self.id.clone()))
     }

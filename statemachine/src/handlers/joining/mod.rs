@@ -5,3 +5,4 @@ mod fence;
 mod forget;
 mod join;
 mod leave;
+mod report_unsaved;

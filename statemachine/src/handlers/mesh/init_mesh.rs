@@ -2,7 +2,7 @@
 
 use crate::{
     Effects, Epoch, Event, Handler, InitMesh, Record, Rejection, Revision, Timeline, View,
-    record::{Attributes, Cluster, ClusterPhase, ClusterSpec, Config, Fencing, Kind, Mesh, Meta},
+    record::{Attributes, Cluster, ClusterPhase, ClusterSpec, Config, Fencing, Kind, Mesh, Meta, TicketRule},
 };
 
 /// The owner of the first cluster until an operator sets one.
@@ -46,11 +46,13 @@ impl Handler for InitMesh {
             floor: Revision(1),
             feature_level: self.feature_level,
             meta: Meta::default(),
+            secret: None,
         };
         let config = Config {
             overrides: self.settings.clone(),
             rollback_of: None,
             witness: None,
+            tickets: TicketRule::default(),
             meta: Meta::default(),
         };
         let cluster = Cluster {

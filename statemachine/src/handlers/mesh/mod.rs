@@ -2,7 +2,9 @@
 
 mod change_nodes;
 mod compact_history;
+mod create_secret;
 mod finalize_upgrade;
 mod init_mesh;
+mod record_unwatched;
 pub(super) mod restore_mesh;
 pub(super) mod set_config;

@@ -19,11 +19,12 @@ impl Handler for SetConfig {
         Some((Kind::Config, Config::ID.to_owned()))
     }
 
+    fn also_counts_as(&self, mesh: &MeshState) -> Vec<&'static str> {
+        protection::actions_of_settings(mesh, &self.unchecked_after(mesh))
+    }
+
     fn approvers(&self, mesh: &MeshState) -> Approvers {
-        let mut after = current_overrides(mesh).clone();
-        after.retain(|name, _| !self.reset.contains(name));
-        after.extend(self.set.iter().map(|(name, value)| (name.clone(), *value)));
-        protection::approvers(mesh, self.action()).max(protection::approvers_of_settings(mesh, &after))
+        approvers_of_change(self, mesh, &self.unchecked_after(mesh))
     }
 
     fn rules(&self) -> &'static [&'static Rule] {
@@ -36,6 +37,14 @@ impl Handler for SetConfig {
 }
 
 impl SetConfig {
+    /// Returns the overrides that this change asks for, whether it is valid or not.
+    fn unchecked_after(&self, mesh: &MeshState) -> Overrides {
+        let mut after = current_overrides(mesh).clone();
+        after.retain(|name, _| !self.reset.contains(name));
+        after.extend(self.set.iter().map(|(name, value)| (name.clone(), *value)));
+        after
+    }
+
     /// Returns the overrides after this change.
     pub(in crate::handlers) fn merged(&self, mesh: &MeshState) -> Result<Overrides, Rejection> {
         let mut overrides = current_overrides(mesh).clone();
@@ -66,8 +75,12 @@ impl Handler for RollbackConfig {
         Some((Kind::Config, Config::ID.to_owned()))
     }
 
+    fn also_counts_as(&self, mesh: &MeshState) -> Vec<&'static str> {
+        protection::actions_of_settings(mesh, &self.overrides)
+    }
+
     fn approvers(&self, mesh: &MeshState) -> Approvers {
-        protection::approvers(mesh, self.action()).max(protection::approvers_of_settings(mesh, &self.overrides))
+        approvers_of_change(self, mesh, &self.overrides)
     }
 
     fn rules(&self) -> &'static [&'static Rule] {
@@ -83,6 +96,12 @@ impl Handler for RollbackConfig {
 /// change to be rejected, to match the first release.
 const KEEPS_UNKNOWN_SINCE: u32 = 3;
 const AUTO_FAILOVER_MIN_MS: u64 = 10_000;
+
+/// Returns the approvers of a change that results in the overrides `after`.
+fn approvers_of_change(change: &dyn Handler, mesh: &MeshState, after: &Overrides) -> Approvers {
+    let own = protection::strictest_approvers(mesh, change.action(), &change.also_counts_as(mesh));
+    own.max(protection::approvers_of_relaxed_rules(mesh, after))
+}
 
 /// Returns the current overrides.
 fn current_overrides(mesh: &MeshState) -> &Overrides {
@@ -158,6 +177,7 @@ pub(in crate::handlers) fn put_config(
     names.extend((witness != mesh.witness()).then(|| Config::WITNESS.to_owned()));
     let after = Config {
         witness: witness.map(str::to_owned),
+        tickets: mesh.config().map(|config| config.tickets.clone()).unwrap_or_default(),
         overrides,
         rollback_of,
         meta: Meta::default(),

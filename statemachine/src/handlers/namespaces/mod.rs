@@ -12,8 +12,8 @@ use crate::{
     Rule, ServiceId, SetNamespacePolicy, View, check, protection,
     rebalance::policy::check_namespace,
     record::{
-        Approvers, Elastic, Kind, Meta, Namespace, NamespacePhase, NamespacePolicy, Operation, OperationKind,
-        OperationOptions, OperationState, Ownership, Phase, RebalancePolicy, ShardStatus, Step,
+        Approvers, DeclaredRules, Elastic, Kind, Meta, Namespace, NamespacePhase, NamespacePolicy, Operation,
+        OperationKind, OperationOptions, OperationState, Ownership, Phase, RebalancePolicy, ShardStatus, Step,
     },
 };
 
@@ -77,6 +77,8 @@ impl CreateNamespace {
             service,
             ownership,
             elastic,
+            requests: DeclaredRules::default(),
+            lease: None,
         };
         let shards = namespace.first_shard_count();
         check_shards_limit(view, shards.into())?;
@@ -125,6 +127,18 @@ pub(super) fn set_policy(
     rebalance: Option<&RebalancePolicy>,
     elastic: Option<Elastic>,
 ) -> Result<Effects, Rejection> {
+    let after = with_policy(view, before, policy, rebalance, elastic)?;
+    Ok(put_if_changed(view, before, after))
+}
+
+/// Returns the namespace with those parts of its policy that are given.
+pub(super) fn with_policy(
+    view: &View<'_>,
+    before: &Namespace,
+    policy: Option<NamespacePolicy>,
+    rebalance: Option<&RebalancePolicy>,
+    elastic: Option<Elastic>,
+) -> Result<Namespace, Rejection> {
     let mut after = before.clone();
     after.spec.policy = policy.unwrap_or(before.spec.policy);
     after.elastic = elastic.or(before.elastic);
@@ -134,13 +148,18 @@ pub(super) fn set_policy(
         after.rebalance = rebalance.clone();
     }
     view.check_result(check::FIELDS_VALID, checked)?;
+    Ok(after)
+}
+
+/// Stores a changed namespace, with the ticket of the request.
+pub(super) fn put_if_changed(view: &View<'_>, before: &Namespace, mut after: Namespace) -> Effects {
     if after == *before {
-        return Ok(Effects::unchanged());
+        return Effects::unchanged();
     }
     after.ticket = view.origin.ticket.clone();
-    Ok(Effects::default()
+    Effects::default()
         .put(Record::Namespace(after.into()))
-        .event(Event::NamespaceChanged(before.id.clone())))
+        .event(Event::NamespaceChanged(before.id.clone()))
 }
 
 impl Handler for DeleteNamespace {

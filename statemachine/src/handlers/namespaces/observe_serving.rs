@@ -5,7 +5,6 @@ use statemachine_rules::FAILURE_CHARS_MAX;
 use crate::{
     Effects, Handler, ObserveServing, Record, Rejection, View,
     record::{Kind, Observations},
-    serving,
 };
 
 impl Handler for ObserveServing {
@@ -18,7 +17,7 @@ impl Handler for ObserveServing {
     }
 
     fn min_feature_level(&self) -> u32 {
-        serving::LEVEL
+        Observations::LEVEL
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {

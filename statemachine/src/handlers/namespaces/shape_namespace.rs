@@ -126,7 +126,8 @@ impl Handler for ShapeNamespace {
                 let count = u32::try_from(shards.len()).unwrap_or(u32::MAX);
                 let mut next = before.clone();
                 if shards.iter().any(|shard| may_be_served(view.mesh, shard)) {
-                    let terms = Terms::of(view.mesh.settings());
+                    let usual = Terms::of(view.mesh.settings());
+                    let terms = usual.for_peer(namespace.lease_ms().unwrap_or(usual.lease_ms), None);
                     let until_ms = view.stamp.mesh_time_ms.saturating_add(terms.expiry_ms(terms.lease_ms));
                     next.terms.served_until_ms = Some(until_ms);
                 }
@@ -156,6 +157,9 @@ impl Handler for ShapeNamespace {
                     effects
                         .deletes
                         .extend(observed.map(|_| (Kind::Observations, id.to_string())));
+                    if view.mesh.unsaved(id).is_some() {
+                        effects = effects.delete(Kind::Unsaved, id.as_str());
+                    }
                 }
                 None
             }

@@ -4,7 +4,7 @@ use crate::{
     CordonPeer, Effects, Event, Handler, MeshState, Record, Rejection, Rule, View, check,
     handlers::{check_not_draining, require_peer, status_reason},
     protection,
-    record::{Approvers, Kind, Peer, PeerStatus},
+    record::{Kind, Peer, PeerStatus},
 };
 
 impl Handler for CordonPeer {
@@ -17,10 +17,10 @@ impl Handler for CordonPeer {
     }
 
     /// A cordoned peer without shards is out of service. Shards that are still moving away count as gone.
-    fn approvers(&self, mesh: &MeshState) -> Approvers {
+    fn also_counts_as(&self, mesh: &MeshState) -> Vec<&'static str> {
         let stays = |id| mesh.shard(id).is_some_and(|shard| shard.moving.is_none());
         let is_emptied = mesh.shard_count() > 0 && !mesh.owned_by(&self.id).any(stays);
-        protection::approvers_of_manual_drain(mesh, self.action(), is_emptied)
+        protection::actions_of_manual_drain(mesh, is_emptied)
     }
 
     fn rules(&self) -> &'static [&'static Rule] {

@@ -4,7 +4,7 @@ use crate::{
     DeregisterPeer, Effects, Event, Handler, MeshState, Rejection, Rule, View, check,
     handlers::{check_not_draining, check_owns_nothing, require_peer},
     protection,
-    record::{Approvers, Health, Kind, Peer, PeerStatus},
+    record::{Health, Kind, Peer, PeerStatus},
 };
 
 impl Handler for DeregisterPeer {
@@ -17,13 +17,11 @@ impl Handler for DeregisterPeer {
     }
 
     /// Deregistering a serving peer takes it out of service, so the approval rule for drains also applies.
-    fn approvers(&self, mesh: &MeshState) -> Approvers {
-        let own = protection::approvers(mesh, self.action());
+    fn also_counts_as(&self, mesh: &MeshState) -> Vec<&'static str> {
         let serves = |peer: &Peer| peer.status != PeerStatus::Drained && peer.health != Health::Dead;
-        match mesh.peer(&self.id).is_some_and(serves) && mesh.feature_level() >= protection::EXTENDED_RULES_LEVEL {
-            true => own.max(protection::approvers(mesh, "peers.drain")),
-            false => own,
-        }
+        let is_drain =
+            mesh.peer(&self.id).is_some_and(serves) && mesh.feature_level() >= protection::EXTENDED_RULES_LEVEL;
+        Vec::from_iter(is_drain.then_some("peers.drain"))
     }
 
     fn rules(&self) -> &'static [&'static Rule] {

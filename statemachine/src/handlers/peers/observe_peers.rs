@@ -34,6 +34,10 @@ impl Handler for ObservePeers {
             if *to == Health::Alive && before.joined.as_ref().is_some_and(|joined| !joined.may_serve()) {
                 continue;
             }
+            // Its heartbeats may have arrived just before the key rules changed.
+            if view.mesh.has_outdated_keys(before) {
+                continue;
+            }
             let after = Peer {
                 health: *to,
                 health_since_ms: view.stamp.mesh_time_ms,

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use super::{check_none_executes, require_plan};
 use crate::{
-    ApprovalId, ApprovePlan, Effects, Event, Handler, RejectPlan, Rejection, Rule, View, check,
+    ApprovalId, ApprovePlan, Effects, Event, Handler, MeshState, RejectPlan, Rejection, Rule, View, check,
     handlers::approvals::approver::{check_another_person, check_not_counted, check_scope},
     rebalance::lifecycle,
     record::{Approvers, Kind, Plan, PlanApproval, PlanEnd, PlanVerb},
@@ -21,6 +21,15 @@ impl Handler for ApprovePlan {
 
     fn min_feature_level(&self) -> u32 {
         3
+    }
+
+    fn also_counts_as(&self, _mesh: &MeshState) -> Vec<&'static str> {
+        vec!["rebalance.execute"]
+    }
+
+    /// The plan collects its own approvals, so this request is never staged.
+    fn approvers(&self, _mesh: &MeshState) -> Approvers {
+        Approvers::None
     }
 
     fn rules(&self) -> &'static [&'static Rule] {

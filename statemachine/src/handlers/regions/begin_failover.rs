@@ -6,10 +6,7 @@ use crate::{
     Record, Rejection, Rule, View, check,
     handlers::{check_quota, drains::drain_peer, require_cluster},
     protection,
-    record::{
-        Approvers, ClusterPhase, Failover, FailoverStep, Kind, Meta, Operation, OperationKind, OperationState, Phase,
-        Step,
-    },
+    record::{ClusterPhase, Failover, FailoverStep, Kind, Meta, Operation, OperationKind, OperationState, Phase, Step},
 };
 
 /// The time within which a planned failover must freeze the mesh, in ms of mesh time.
@@ -37,8 +34,8 @@ impl Handler for BeginFailover {
         LEVEL
     }
 
-    fn approvers(&self, mesh: &MeshState) -> Approvers {
-        protection::approvers_of_failover(mesh)
+    fn also_counts_as(&self, _mesh: &MeshState) -> Vec<&'static str> {
+        protection::FAILOVER.to_vec()
     }
 
     fn rules(&self) -> &'static [&'static Rule] {

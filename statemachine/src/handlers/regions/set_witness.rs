@@ -8,6 +8,9 @@ use crate::{
     record::{Approvers, Config, Kind, check_endpoint},
 };
 
+/// The witness affects fencing, as a cluster's descriptor does.
+const WITNESS_ACTION: &str = "clusters.apply";
+
 impl Handler for SetConfigWithWitness {
     fn action(&self) -> &'static str {
         self.settings.action()
@@ -21,11 +24,16 @@ impl Handler for SetConfigWithWitness {
         3
     }
 
-    /// The witness affects fencing, as a cluster's descriptor does.
+    fn also_counts_as(&self, mesh: &MeshState) -> Vec<&'static str> {
+        let mut actions = self.settings.also_counts_as(mesh);
+        actions.push(WITNESS_ACTION);
+        actions
+    }
+
     fn approvers(&self, mesh: &MeshState) -> Approvers {
         self.settings
             .approvers(mesh)
-            .max(protection::approvers(mesh, "clusters.apply"))
+            .max(protection::approvers(mesh, WITNESS_ACTION))
     }
 
     fn rules(&self) -> &'static [&'static Rule] {

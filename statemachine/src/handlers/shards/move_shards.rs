@@ -17,9 +17,7 @@ use crate::{
         shards::{PlacementStatus, can_assign_without_move, has_sent_heartbeat, placement_status},
     },
     protection,
-    record::{
-        Approvers, FencingToken, HandOff, Health, Kind, Move, MoveCause, MoveStep, Peer, PeerStatus, Shard, ShardStatus,
-    },
+    record::{FencingToken, HandOff, Health, Kind, Move, MoveCause, MoveStep, Peer, PeerStatus, Shard, ShardStatus},
     state::PeerFilter,
 };
 
@@ -40,10 +38,10 @@ impl Handler for MoveShard {
     }
 
     /// A cordoned peer gets no shard back, so moving its shards away drains it.
-    fn approvers(&self, mesh: &MeshState) -> Approvers {
+    fn also_counts_as(&self, mesh: &MeshState) -> Vec<&'static str> {
         let owner = mesh.shard(&self.id).and_then(|shard| mesh.peer(shard.owner.as_ref()?));
         let is_cordoned = owner.is_some_and(|owner| owner.status == PeerStatus::Cordoned);
-        protection::approvers_of_manual_drain(mesh, self.action(), is_cordoned)
+        protection::actions_of_manual_drain(mesh, is_cordoned)
     }
 
     fn rules(&self) -> &'static [&'static Rule] {

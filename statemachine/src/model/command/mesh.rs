@@ -1,8 +1,13 @@
 //! Commands for the mesh as a whole: its start, settings, upgrades, backups and history.
 
+use std::collections::BTreeSet;
+
 use serde::{Deserialize, Serialize};
 
-use crate::{ClusterId, Hash, MeshId, NodeId, Refusal, Revision, TimelineId, model::kinds::Overrides};
+use crate::{
+    ClusterId, Hash, MeshId, NodeId, Refusal, Revision, TimelineId,
+    model::kinds::{MeshSecret, Overrides, UnwatchedPeriod},
+};
 
 /// Initializes a mesh: its first timeline at epoch 1, with this cluster active.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -58,6 +63,28 @@ pub struct RollbackConfig {
     pub to: Revision,
     /// That version's overrides.
     pub overrides: Overrides,
+}
+
+/// Changes the ticket rule, together with other settings.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetConfigWithTickets {
+    /// The change of the other settings; may be empty.
+    pub others: ConfigChange,
+    /// The new `tickets.actions`. `None` keeps them.
+    pub actions: Option<BTreeSet<String>>,
+    /// The new `tickets.pattern`. `None` keeps it.
+    pub pattern: Option<String>,
+}
+
+/// A change of settings that leaves the ticket rule as it is.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub enum ConfigChange {
+    /// See [`SetConfig`].
+    Set(SetConfig),
+    /// See [`SetConfigWithWitness`].
+    SetWithWitness(SetConfigWithWitness),
+    /// See [`RollbackConfig`].
+    Rollback(RollbackConfig),
 }
 
 /// Records in the audit trail that a client takes a backup. Changes no records.
@@ -130,4 +157,18 @@ pub struct RecordRefusals {
     pub refusals: Vec<Refusal>,
     /// Number of further refusals that were not recorded.
     pub suppressed: u64,
+}
+
+/// Gives the mesh its secret. A mesh that has one keeps it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CreateMeshSecret {
+    /// The secret, drawn at random.
+    pub secret: MeshSecret,
+}
+
+/// Begins or ends the period around a change of leader, in which outages may have gone unrecorded.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RecordUnwatched {
+    /// The period. It replaces the stored one.
+    pub period: UnwatchedPeriod,
 }

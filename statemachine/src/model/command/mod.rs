@@ -115,6 +115,14 @@ macro_rules! with_commands {
             SetReaders,
             // Feature level 5.
             ObserveServing,
+            // Feature level 6.
+            CreateNamespaceWithRules,
+            SetNamespaceRules,
+            JoinPeerWithRules,
+            CreateMeshSecret,
+            ReportUnsaved,
+            RecordUnwatched,
+            SetConfigWithTickets,
         }
     };
 }

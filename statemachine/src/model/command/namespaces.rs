@@ -3,10 +3,13 @@
 use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
+use statemachine_rules::requests::Rules;
 
 use crate::{
     NamespaceId, OperationId, PeerId, Revision, ServiceId,
-    model::kinds::{Elastic, NamespacePolicy, NamespaceSpec, Observations, Ownership, RebalancePolicy, ReshapeTarget},
+    model::kinds::{
+        Elastic, NamespacePolicy, NamespaceSpec, Observations, Ownership, RebalancePolicy, ReshapeTarget, StoredRules,
+    },
 };
 
 /// Creates a namespace, and starts an operation that creates its shards.
@@ -47,6 +50,46 @@ pub struct CreateElasticNamespace {
     pub create: CreateServiceNamespace,
     /// Its settings for cuts and readers.
     pub elastic: Elastic,
+}
+
+/// Creates a namespace of any form that declares request rules or a lease.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CreateNamespaceWithRules {
+    /// The namespace.
+    pub create: CreateServiceNamespace,
+    /// None if the number of shards is fixed.
+    pub elastic: Option<Elastic>,
+    /// Its request rules.
+    pub requests: RulesChange,
+    /// Its lease, in ms; none to follow `presence.lease`.
+    pub lease_ms: Option<u64>,
+}
+
+/// The request rules that a namespace is to declare.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RulesChange {
+    /// The result of [`Rules::new`]. Apply does not parse them, so that a later release can add to their syntax.
+    #[serde(with = "StoredRules")]
+    pub rules: Rules,
+    /// True if the requester vouches for the live peers whose key rules the mesh does not know.
+    pub is_confirmed: bool,
+}
+
+/// Replaces those of a namespace's request rules, lease and other policies that are given.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SetNamespaceRules {
+    /// The namespace.
+    pub id: NamespaceId,
+    /// The limits of all its moves; none to keep them.
+    pub policy: Option<NamespacePolicy>,
+    /// Its rules for the rebalancer; none to keep them.
+    pub rebalance: Option<RebalancePolicy>,
+    /// Maximum number of readers of one shard; none to keep it.
+    pub readers_max: Option<u32>,
+    /// Its request rules; none to keep them.
+    pub requests: Option<RulesChange>,
+    /// Its lease, in ms; none to keep it, and 0 to follow `presence.lease`.
+    pub lease_ms: Option<u64>,
 }
 
 /// Changes the policy for a namespace's moves. Running moves keep the policy that they began with.

@@ -3,8 +3,8 @@
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    Hash, PeerId, ServiceId,
-    model::kinds::{Attributes, Health, PeerSpec},
+    Hash, NamespaceId, PeerId, Revision, ServiceId,
+    model::kinds::{Attributes, Health, PeerRules, PeerSpec},
 };
 
 /// Adds a peer. Rejected if the id is taken.
@@ -146,3 +146,33 @@ pub struct ReportCrash {
 /// Frees the shards of crashed peers whose successor has not joined in time.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct EndRestartWaits {}
+
+/// Joins a process that reports its request rules.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct JoinPeerWithRules {
+    /// The join.
+    pub join: JoinPeer,
+    /// The lease that it asks for, in ms. A repeated join keeps the first one.
+    pub lease_ms: Option<u64>,
+    /// True if it can serve the shards of elastic namespaces.
+    pub accepts_ranges: bool,
+    /// Its request rules.
+    pub requests: PeerRules,
+    /// The revision of its last answered heartbeat, if the process has joined before.
+    pub last_heartbeat: Option<Revision>,
+}
+
+/// Records that a joined peer had to kill a process of its service before that had saved its changes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReportUnsaved {
+    /// The peer.
+    pub id: PeerId,
+    /// SHA-256 of the caller's secret.
+    pub secret_hash: Hash,
+    /// A namespace of the peer's service.
+    pub namespace: NamespaceId,
+    /// The first and the last hash of each range of keys whose changes may be lost.
+    pub ranges: Vec<(u64, u64)>,
+    /// The reason, in the peer's words.
+    pub detail: String,
+}

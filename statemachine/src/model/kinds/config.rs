@@ -8,7 +8,7 @@ use std::{collections::BTreeMap, sync::Arc};
 
 use serde::{Deserialize, Serialize};
 
-use super::{Approvers, Meta, RebalanceMode, weighted_scorer};
+use super::{Approvers, Meta, RebalanceMode, TicketRule, weighted_scorer};
 use crate::Revision;
 
 /// The unit of a setting.
@@ -388,6 +388,9 @@ pub struct Config {
     /// The witness, as `host:port`. Since feature level 3, in an encoding of its own: see [`crate::Record`].
     #[serde(skip)]
     pub witness: Option<String>,
+    /// The actions that need a ticket. Since feature level 6, in an encoding of its own.
+    #[serde(skip)]
+    pub tickets: TicketRule,
     /// The record's version and timestamps.
     pub meta: Meta,
 }

@@ -1,9 +1,11 @@
 //! The part of a peer's record that only joined peers have.
 
+use std::sync::Arc;
+
 use serde::{Deserialize, Serialize};
 use statemachine_rules::backoff::Backoff;
 
-use super::ShardId;
+use super::{PeerRules, ShardId};
 use crate::{Hash, Revision, ServiceId, Stamp};
 
 /// The process that holds a joined peer's name. A takeover replaces it.
@@ -29,6 +31,9 @@ pub struct JoinedProcess {
     /// True if it can serve the shards of elastic namespaces. Since feature level 4.
     #[serde(skip)]
     pub accepts_ranges: bool,
+    /// None if it has reported no request rules. Since feature level 6.
+    #[serde(skip)]
+    pub requests: Option<Arc<PeerRules>>,
 }
 
 /// The facts that decide how soon a process's shards move after it fails, and how soon its name gets shards again.

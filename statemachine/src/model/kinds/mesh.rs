@@ -1,5 +1,7 @@
 //! The record of mesh-wide properties.
 
+use std::fmt;
+
 use serde::{Deserialize, Serialize};
 
 use super::Meta;
@@ -18,6 +20,19 @@ pub struct Mesh {
     pub feature_level: u32,
     /// The record's version and timestamps.
     pub meta: Meta,
+    /// None until the first forwarding key is requested. Since feature level 6.
+    #[serde(skip)]
+    pub secret: Option<MeshSecret>,
+}
+
+/// Random bytes, from which the forwarding keys of all namespaces derive.
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MeshSecret(pub [u8; 32]);
+
+impl fmt::Debug for MeshSecret {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("MeshSecret(..)")
+    }
 }
 
 impl Mesh {

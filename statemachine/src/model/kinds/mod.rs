@@ -17,15 +17,20 @@ mod plan;
 mod plan_body;
 mod rebalance_policy;
 mod rebalancer;
+mod request_rules;
 mod revocation;
 mod session;
 mod shard;
+mod ticket_rule;
 mod topology;
+mod unsaved;
+mod unwatched;
 mod weights;
 
 use serde::{Deserialize, Serialize};
 pub use statemachine_rules::range::{HashRange, format_hash, parse_hash};
 
+pub(crate) use self::request_rules::StoredRules;
 pub use self::{
     approval::{ApprovalState, Approvers, Decision, ReadVersion, Scope},
     attributes::Attributes,
@@ -38,10 +43,10 @@ pub use self::{
     },
     guardrail::{Guardrail, GuardrailRule, duration_text},
     joined::{JoinedProcess, Recovery},
-    mesh::Mesh,
+    mesh::{Mesh, MeshSecret},
     namespace::{
-        Elastic, HandOff, Namespace, NamespacePhase, NamespacePolicy, NamespaceSpec, Ownership, ReshapeTarget,
-        StrategyKind,
+        DeclaredLease, Elastic, HandOff, Namespace, NamespacePhase, NamespacePolicy, NamespaceSpec, Ownership,
+        ReshapeTarget, StrategyKind,
     },
     observations::{Cause, Observation, Observations, OutageStart, PastOutage},
     operation::{
@@ -56,13 +61,17 @@ pub use self::{
     plan_body::{LoadUnit, MoveReason, PeerShare, PlanBody, PlanBodyRecord, PlannedMove},
     rebalance_policy::{RebalanceMode, RebalancePolicy},
     rebalancer::{Findings, Newcomer, Outlier, Rebalancer, RebalancerState},
+    request_rules::{DeclaredRules, PeerRules},
     revocation::Revocation,
     session::{Session, SessionScope},
     shard::{FencingToken, Move, MoveCause, MoveStep, Shard, ShardId, ShardStatus},
+    ticket_rule::TicketRule,
     topology::{
         EnrolledCluster, Failover, FailoverStep, HistoryHold, TailImport, Topology, Voter, VoterConfig, VoterVersion,
     },
-    weights::{EXTRA_WEIGHT, EXTRA_WEIGHTS_MAX, weighted_scorer},
+    unsaved::{Unsaved, UnsavedOnPeer},
+    unwatched::{Unwatched, UnwatchedPeriod},
+    weights::{EXTRA_WEIGHT, EXTRA_WEIGHTS_MAX, weighted_scorer, weighted_telemetry},
 };
 use crate::{Etag, Position};
 
@@ -127,6 +136,10 @@ pub enum Kind {
     Revocation = 16,
     /// The leader's observations of a namespace.
     Observations = 17,
+    /// The recent reports of unsaved changes in a namespace.
+    Unsaved = 18,
+    /// The latest period in which no leader watched the owners: at most one record.
+    Unwatched = 19,
 }
 
 impl Kind {
@@ -151,6 +164,8 @@ impl Kind {
             Self::Topology => "topology",
             Self::Revocation => "revocation",
             Self::Observations => "observations",
+            Self::Unsaved => "unsaved",
+            Self::Unwatched => "unwatched",
         }
     }
 }

@@ -2,8 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Meta, Peer, RebalancePolicy};
-use crate::{NamespaceId, OperationId, PeerId, ServiceId};
+use super::{DeclaredRules, Meta, Peer, RebalancePolicy};
+use crate::{NamespaceId, OperationId, PeerId, Revision, ServiceId};
 
 /// The strategy that assigns shards to peers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
@@ -115,6 +115,15 @@ impl Default for Elastic {
     }
 }
 
+/// The lease of a namespace that declares one, or has done so before.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DeclaredLease {
+    /// The lease, in ms. None if the namespace follows `presence.lease` again.
+    pub lease_ms: Option<u64>,
+    /// The last revision that changed `lease_ms`.
+    pub changed: Revision,
+}
+
 /// The lifecycle phase of a namespace.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub enum NamespacePhase {
@@ -170,9 +179,28 @@ pub struct Namespace {
     /// None if the number of shards is fixed. Since feature level 4.
     #[serde(skip)]
     pub elastic: Option<Elastic>,
+    /// The rules by which its peers read requests. Since feature level 6.
+    #[serde(skip)]
+    pub requests: DeclaredRules,
+    /// None if it has never declared a lease. Since feature level 6.
+    #[serde(skip)]
+    pub lease: Option<DeclaredLease>,
 }
 
 impl Namespace {
+    /// Returns the lease that it declares, in ms.
+    #[must_use]
+    pub fn lease_ms(&self) -> Option<u64> {
+        self.lease.and_then(|declared| declared.lease_ms)
+    }
+
+    /// Returns the revision since which it has had its present lease.
+    #[must_use]
+    pub fn lease_since(&self) -> Revision {
+        self.lease
+            .map_or(self.meta.created.revision, |declared| declared.changed)
+    }
+
     /// Returns the service that peers join to hold its shards: the one that it names, or else its id.
     #[must_use]
     pub fn service_name(&self) -> &str {

@@ -172,6 +172,8 @@ pub struct Observations {
 }
 
 impl Observations {
+    /// The feature level from which observations are replicated.
+    pub const LEVEL: u32 = 5;
     /// Maximum number of entries in a stored record.
     pub const ENTRIES_MAX: usize = 64;
     /// Maximum number of ranges in all its entries, and of its starts.

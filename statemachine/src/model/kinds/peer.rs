@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
-use super::{Attributes, JoinedProcess, Meta, Recovery};
+use super::{Attributes, JoinedProcess, Meta, PeerRules, Recovery};
 use crate::{ClusterId, OperationId, PeerId, ServiceId};
 
 /// Maximum number of labels, and of metadata entries, per record.
@@ -145,6 +145,12 @@ impl Peer {
     #[must_use]
     pub fn accepts_ranges(&self) -> bool {
         self.joined.as_ref().is_some_and(|joined| joined.accepts_ranges)
+    }
+
+    /// Returns the request rules that its process has reported.
+    #[must_use]
+    pub fn requests(&self) -> Option<&PeerRules> {
+        self.joined.as_ref()?.requests.as_deref()
     }
 
     /// Returns the recovery facts of its process; the defaults if an operator registered it.

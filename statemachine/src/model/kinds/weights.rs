@@ -28,6 +28,12 @@ pub fn weighted_scorer(setting: &str) -> Option<&str> {
         .filter(|scorer| crate::base::ids::check(scorer).is_ok())
 }
 
+/// Returns the telemetry figure that a scorer named `telemetry.<figure>` reads. Every node has these scorers.
+#[must_use]
+pub fn weighted_telemetry(scorer: &str) -> Option<&str> {
+    scorer.strip_prefix("telemetry.")
+}
+
 impl Settings {
     /// Returns the weights of the built-in scorers, and those of third parties that were set.
     pub fn scorer_weights(&self) -> impl Iterator<Item = (&str, u64)> {

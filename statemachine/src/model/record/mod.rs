@@ -59,6 +59,10 @@ pub enum Record {
     Revocation(Arc<Revocation>),
     /// The leader's observations of a namespace.
     Observations(Arc<Observations>),
+    /// The recent reports of unsaved changes in a namespace.
+    Unsaved(Arc<Unsaved>),
+    /// The latest period in which no leader watched the owners.
+    Unwatched(Arc<Unwatched>),
 }
 
 impl Record {
@@ -83,6 +87,8 @@ impl Record {
             Self::Topology(_) => Kind::Topology,
             Self::Revocation(_) => Kind::Revocation,
             Self::Observations(_) => Kind::Observations,
+            Self::Unsaved(_) => Kind::Unsaved,
+            Self::Unwatched(_) => Kind::Unwatched,
         }
     }
 
@@ -107,6 +113,8 @@ impl Record {
             Self::Topology(_) => Topology::ID.to_owned(),
             Self::Revocation(revocation) => revocation.subject.clone(),
             Self::Observations(observed) => observed.namespace.to_string(),
+            Self::Unsaved(unsaved) => unsaved.namespace.to_string(),
+            Self::Unwatched(_) => Unwatched::ID.to_owned(),
         }
     }
 
@@ -131,6 +139,8 @@ impl Record {
             Self::Topology(record) => &record.meta,
             Self::Revocation(record) => &record.meta,
             Self::Observations(record) => &record.meta,
+            Self::Unsaved(record) => &record.meta,
+            Self::Unwatched(record) => &record.meta,
         }
     }
 
@@ -153,6 +163,8 @@ impl Record {
             Self::Topology(record) => Arc::make_mut(record).meta = meta,
             Self::Revocation(record) => Arc::make_mut(record).meta = meta,
             Self::Observations(record) => Arc::make_mut(record).meta = meta,
+            Self::Unsaved(record) => Arc::make_mut(record).meta = meta,
+            Self::Unwatched(record) => Arc::make_mut(record).meta = meta,
         }
     }
 

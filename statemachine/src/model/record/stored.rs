@@ -5,9 +5,10 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Approval, Certificate, Checkpoint, Cluster, Config, Elastic, HashRange, JoinedProcess, Mesh, Namespace,
-    Observations, Operation, OperationOptions, Ownership, Peer, Plan, PlanBodyRecord, RebalancePolicy, Rebalancer,
-    Record, Recovery, Revocation, Session, Shard, Topology,
+    Approval, Certificate, Checkpoint, Cluster, Config, DeclaredLease, DeclaredRules, Elastic, HashRange,
+    JoinedProcess, Mesh, MeshSecret, Namespace, Observations, Operation, OperationOptions, Ownership, Peer, PeerRules,
+    Plan, PlanBodyRecord, RebalancePolicy, Rebalancer, Record, Recovery, Revocation, Session, Shard, TicketRule,
+    Topology, Unsaved, Unwatched,
 };
 use crate::{PeerId, ServiceId};
 
@@ -70,15 +71,52 @@ pub(super) enum Stored {
     ShardWithRange(Arc<Shard>, Option<u64>, (u64, u64), Vec<PeerId>),
     /// Level 5.
     Observations(Arc<Observations>),
+    /// Level 6: the mesh with [`Mesh::secret`].
+    MeshWithSecret(Arc<Mesh>, MeshSecret),
+    /// Level 6: a namespace with [`Namespace::requests`] or [`Namespace::lease`], and the fields of earlier levels.
+    NamespaceWithRules(
+        Arc<Namespace>,
+        RebalancePolicy,
+        Option<ServiceId>,
+        Ownership,
+        Option<Elastic>,
+        Box<DeclaredRules>,
+        Option<DeclaredLease>,
+    ),
+    /// Level 6: the fields of `PeerWithRecovery`, [`JoinedProcess::accepts_ranges`] and [`JoinedProcess::requests`].
+    PeerWithRules(
+        Arc<Peer>,
+        String,
+        u64,
+        Arc<JoinedProcess>,
+        Recovery,
+        bool,
+        Arc<PeerRules>,
+    ),
+    /// Level 6.
+    Unsaved(Arc<Unsaved>),
+    /// Level 6.
+    Unwatched(Arc<Unwatched>),
+    /// Level 6: settings with [`Config::witness`] and [`Config::tickets`].
+    ConfigWithTickets(Arc<Config>, Option<String>, TicketRule),
 }
 
 impl From<Record> for Stored {
     fn from(record: Record) -> Self {
         match record {
-            Record::Mesh(record) => Self::Mesh(record),
+            Record::Mesh(record) => match record.secret {
+                Some(secret) => Self::MeshWithSecret(record, secret),
+                None => Self::Mesh(record),
+            },
             Record::Peer(record) => {
                 let (reason, since_ms) = (record.status_reason.clone(), record.health_since_ms);
                 let recovery = record.recovery();
+                if let Some(joined) = record.joined.clone()
+                    && let Some(rules) = joined.requests.clone()
+                {
+                    let accepts_ranges = joined.accepts_ranges;
+                    return Self::PeerWithRules(record, reason, since_ms, joined, recovery, accepts_ranges, rules);
+                }
                 match record.joined.clone() {
                     Some(joined) if joined.accepts_ranges => {
                         Self::PeerWithRanges(record, reason, since_ms, joined, recovery)
@@ -99,6 +137,9 @@ impl From<Record> for Stored {
             Record::Operation(record) => Self::Operation(record),
             Record::Checkpoint(record) => Self::Checkpoint(record),
             Record::Cluster(record) => Self::Cluster(record),
+            Record::Config(record) if record.tickets != TicketRule::default() => {
+                Self::ConfigWithTickets(Arc::clone(&record), record.witness.clone(), record.tickets.clone())
+            }
             Record::Config(record) => match record.witness.clone() {
                 Some(witness) => Self::ConfigWithWitness(record, witness),
                 None => Self::Config(record),
@@ -110,6 +151,17 @@ impl From<Record> for Stored {
                 Self::SessionWithLimits(record, limited)
             }
             Record::Session(record) => Self::Session(record),
+            Record::Namespace(record) if record.requests != DeclaredRules::default() || record.lease.is_some() => {
+                Self::NamespaceWithRules(
+                    Arc::clone(&record),
+                    record.rebalance.clone(),
+                    record.service.clone(),
+                    record.ownership,
+                    record.elastic,
+                    Box::new(record.requests.clone()),
+                    record.lease,
+                )
+            }
             Record::Namespace(record) if record.service.is_some() || record.ownership != Ownership::Exclusive => {
                 let (policy, service, ownership) = (record.rebalance.clone(), record.service.clone(), record.ownership);
                 match record.elastic {
@@ -136,6 +188,8 @@ impl From<Record> for Stored {
             Record::Topology(record) => Self::Topology(record),
             Record::Revocation(record) => Self::Revocation(record),
             Record::Observations(record) => Self::Observations(record),
+            Record::Unsaved(record) => Self::Unsaved(record),
+            Record::Unwatched(record) => Self::Unwatched(record),
         }
     }
 }
@@ -180,6 +234,47 @@ impl TryFrom<Stored> for Record {
             Stored::Topology(record) => Self::Topology(record),
             Stored::Revocation(record) => Self::Revocation(record),
             Stored::Observations(record) => Self::Observations(record),
+            Stored::Unsaved(record) => Self::Unsaved(record),
+            Stored::Unwatched(record) => Self::Unwatched(record),
+            Stored::MeshWithSecret(mut record, secret) => {
+                Arc::make_mut(&mut record).secret = Some(secret);
+                Self::Mesh(record)
+            }
+            Stored::NamespaceWithRules(.., requests, None) if *requests == DeclaredRules::default() => {
+                return Err("a namespace with request rules has none");
+            }
+            Stored::NamespaceWithRules(_, _, None, _, Some(_), ..) => {
+                return Err("an elastic namespace has no service");
+            }
+            Stored::NamespaceWithRules(_, _, None, .., Some(_)) => {
+                return Err("a namespace with a lease has no service");
+            }
+            Stored::NamespaceWithRules(mut record, policy, service, ownership, elastic, requests, lease) => {
+                let namespace = Arc::make_mut(&mut record);
+                namespace.rebalance = policy;
+                namespace.service = service;
+                namespace.ownership = ownership;
+                namespace.elastic = elastic;
+                namespace.requests = *requests;
+                namespace.lease = lease;
+                Self::Namespace(record)
+            }
+            Stored::PeerWithRules(record, reason, since_ms, mut joined, recovery, accepts_ranges, rules) => {
+                let process = Arc::make_mut(&mut joined);
+                process.recovery = recovery;
+                process.accepts_ranges = accepts_ranges;
+                process.requests = Some(rules);
+                return Stored::PeerJoined(record, reason, since_ms, joined).try_into();
+            }
+            Stored::ConfigWithTickets(_, _, tickets) if tickets == TicketRule::default() => {
+                return Err("settings with a ticket rule have the default one");
+            }
+            Stored::ConfigWithTickets(mut record, witness, tickets) => {
+                let config = Arc::make_mut(&mut record);
+                config.witness = witness;
+                config.tickets = tickets;
+                Self::Config(record)
+            }
             Stored::ConfigWithWitness(mut record, witness) => {
                 Arc::make_mut(&mut record).witness = Some(witness);
                 Self::Config(record)

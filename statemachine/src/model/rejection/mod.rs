@@ -25,10 +25,13 @@ mod joining;
 mod elastic;
 #[macro_use]
 mod level_5;
+#[macro_use]
+mod level_6;
 
 use std::{fmt::Display, ops::RangeInclusive};
 
 use serde::{Deserialize, Serialize};
+use statemachine_rules::requests::describe;
 
 use crate::{
     ApprovalId, ClusterId, Epoch, Etag, Inactivity, NamespaceId, OperationId, PeerId, PlanId, Revision, ServiceId,
@@ -39,7 +42,7 @@ use crate::{
 };
 
 // The order of sections, and of entries within them, is part of the encoding.
-rejections! { [general mesh approvals drains shards level_3 regions joining elastic level_5] }
+rejections! { [general mesh approvals drains shards level_3 regions joining elastic level_5 level_6] }
 
 impl Rejection {
     pub(crate) fn invalid(field: impl Into<String>, why: impl Into<String>) -> Self {

@@ -56,7 +56,7 @@ fn new_leader_gives_a_suspect_peer_the_rest_of_a_lease_from_its_suspicion() {
         lease_ms: 60_000,
         ..Terms::default()
     };
-    fleet.table.set_terms(longer, out(60_000, false));
+    set_terms(&mut fleet.table, longer, 60_000, Pause::None);
     assert_eq!(fleet.beat("p0", suspected_ms + 9_000), 1_000);
     assert_eq!(fleet.beat("p0", suspected_ms + 10_000), 0);
 }
@@ -77,14 +77,14 @@ fn name_of_a_silent_peer_is_free_during_a_pause_and_the_peer_inherits_no_lease()
     fleet.elect();
     assert!(!fleet.is_free("p0"));
     fleet.known.get_mut(&id("p0")).unwrap().lease_ms = Some(10_000);
-    fleet.table.set_terms(Terms::default(), out(60_000, true));
+    set_terms(&mut fleet.table, Terms::default(), 60_000, Pause::Running);
     fleet.second(|peer| peer != 0);
     assert_eq!(["p0", "p1"].map(|name| fleet.keeping_lease_ms(name)), [0, 10_000]);
     assert!(!fleet.is_free("p0"), "it may hold a keeping lease");
     fleet.seconds(12, |peer| peer != 0);
     assert!(fleet.is_free("p0") && !fleet.is_free("p1"));
     // The takeover may be applied only after the pause.
-    fleet.table.set_terms(Terms::default(), out(10_000, false));
+    set_terms(&mut fleet.table, Terms::default(), 10_000, Pause::None);
     assert_eq!(fleet.beat("p0", fleet.now_ms), 0);
 }
 
@@ -96,10 +96,10 @@ fn keeping_lease_is_as_long_as_a_lease_and_holds_the_name_even_if_the_setting_fa
         lease_ms: 60_000,
         ..Terms::default()
     };
-    fleet.table.set_terms(long, out(60_000, true));
+    set_terms(&mut fleet.table, long, 60_000, Pause::Running);
     fleet.second(|_| true);
     assert_eq!(fleet.keeping_lease_ms("p0"), 60_000);
-    fleet.table.set_terms(Terms::default(), out(60_000, true));
+    set_terms(&mut fleet.table, Terms::default(), 60_000, Pause::Running);
     fleet.seconds(67, |peer| peer != 0);
     assert!(!fleet.is_free("p0"));
     fleet.seconds(6, |peer| peer != 0);

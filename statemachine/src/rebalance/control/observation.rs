@@ -11,7 +11,7 @@ use crate::{
     },
     presence::Reports,
     rebalance::planner::{Goal, PlanRequest},
-    record::{Guardrail, GuardrailRule, NamespacePhase},
+    record::{Guardrail, GuardrailRule, NamespacePhase, weighted_telemetry},
 };
 
 /// The mesh and its load at one moment, as the leader sees them.
@@ -90,7 +90,7 @@ impl Observation<'_> {
         let known: BTreeSet<&str> = self.scorers.names().collect();
         let weights = self.mesh.settings().scorer_weights();
         weights
-            .filter(|(name, weight)| *weight > 0 && !known.contains(name))
+            .filter(|(name, weight)| *weight > 0 && !known.contains(name) && weighted_telemetry(name).is_none())
             .map(|(name, _)| name)
             .collect()
     }

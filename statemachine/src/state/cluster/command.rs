@@ -152,11 +152,8 @@ impl Command {
             | Self::AdmitNode { .. }
             | Self::RaiseAlarm { .. }
             | Self::ClearAlarm { .. } => 1,
-            Self::RecordKey { .. }
-            | Self::Fence { .. }
-            | Self::Unfence { .. }
-            | Self::Vote { .. }
-            | Self::Note { .. } => 3,
+            Self::RecordKey { .. } | Self::Unfence { .. } | Self::Vote { .. } | Self::Note { .. } => 3,
+            Self::Fence { cause, .. } => cause.level(),
             Self::MarkReadOnly { .. } => READ_ONLY_LEVEL,
         }
     }
@@ -197,6 +194,25 @@ impl Command {
             | Self::Vote { stamp, .. }
             | Self::Note { stamp, .. }
             | Self::MarkReadOnly { stamp, .. } => stamp,
+        }
+    }
+
+    /// Returns the leader's clocks when it proposed the command.
+    #[must_use]
+    pub fn stamp(&self) -> Stamp {
+        match self {
+            Self::DescribeNode { stamp, .. }
+            | Self::RemoveNode { stamp, .. }
+            | Self::InviteNode { stamp, .. }
+            | Self::AdmitNode { stamp, .. }
+            | Self::RaiseAlarm { stamp, .. }
+            | Self::ClearAlarm { stamp, .. }
+            | Self::RecordKey { stamp, .. }
+            | Self::Fence { stamp, .. }
+            | Self::Unfence { stamp, .. }
+            | Self::Vote { stamp, .. }
+            | Self::Note { stamp, .. }
+            | Self::MarkReadOnly { stamp, .. } => *stamp,
         }
     }
 }

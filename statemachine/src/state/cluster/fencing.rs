@@ -27,6 +27,25 @@ pub enum FenceCause {
     },
     /// The cluster was recovered or restored, so other clusters may know a longer history.
     Recovered,
+    /// Another cluster has writes that this one had committed and lacks now. Since feature level 6.
+    RolledBack,
+}
+
+impl FenceCause {
+    /// Returns true if the cluster may have lost units and votes that it had committed.
+    #[must_use]
+    pub fn has_lost_history(&self) -> bool {
+        matches!(self, Self::Recovered | Self::RolledBack)
+    }
+
+    /// Returns the feature level needed to store the cause.
+    #[must_use]
+    pub fn level(&self) -> u32 {
+        match self {
+            Self::Superseded { .. } | Self::Recovered => 3,
+            Self::RolledBack => 6,
+        }
+    }
 }
 
 /// A cluster's consent to a takeover.
@@ -57,7 +76,7 @@ impl ClusterState {
             cause: cause.clone(),
         });
         // A recovered cluster may have lost votes. That stays true when it learns of a higher term.
-        if *cause == FenceCause::Recovered || (fence.cause != FenceCause::Recovered && term > fence.term) {
+        if cause.has_lost_history() || (!fence.cause.has_lost_history() && term > fence.term) {
             fence.cause = cause.clone();
         }
         fence.term = fence.term.max(term);

@@ -9,8 +9,8 @@
 //! checksum is a prefix of the SHA-256 of the file up to that point, so a reader can name the first damaged part. The
 //! last part holds the full hash.
 //!
-//! A backup omits the cluster partition (members, alarms, the cluster's own audit trail). The state contains no
-//! secrets. The change index is rebuilt from the history ([`index_rows`]). Idempotency keys are included, so retries
+//! A backup omits the cluster partition (members, alarms, the cluster's own audit trail). Its only secret is
+//! that of the forwarding keys. The change index is rebuilt from the history ([`index_rows`]). Idempotency keys are included, so retries
 //! are still deduplicated after a restore.
 
 mod check;

@@ -137,7 +137,7 @@ fn pass(world: &mut World, avoid: &mut MoveBackoff) {
 }
 
 fn owner(world: &World) -> u8 {
-    (0..20)
+    (0..=u8::MAX)
         .find(|number| shard(world, 0).owner == Some(peer_id(*number)))
         .unwrap()
 }
@@ -160,6 +160,60 @@ fn key_that_crashes_its_owner_ends_four_of_twenty_peers_in_a_minute_under_any_le
             is_named |= troubles.iter().any(|trouble| trouble.shard.index == 0);
         }
         assert_eq!((crashes, is_named), (4, true), "{has_elections}");
+    }
+}
+
+/// Runs the shards loop for some seconds.
+fn pass_for(world: &mut World, avoid: &mut MoveBackoff, seconds: u64) {
+    (0..seconds * 10).for_each(|_| pass(world, avoid));
+}
+
+fn has_braked_shard(world: &World, avoid: &MoveBackoff) -> bool {
+    !avoid.shards.list(&world.state.mesh, world.now_ms).is_empty()
+}
+
+/// Kills a peer every 6 s, until a shard has to wait. Returns the number of kills, or none if 100 made no shard wait.
+/// `choose` gets the running peers, oldest first.
+fn kills_until_brake(peers: u8, is_replaced: bool, mut choose: impl FnMut(&World, &[u8]) -> u8) -> Option<u8> {
+    let world = &mut running(peers, 60);
+    let avoid = &mut MoveBackoff::default();
+    let mut alive = Vec::from_iter(0..peers);
+    for kills in 1..=100 {
+        let victim = choose(world, &alive);
+        alive.retain(|peer| *peer != victim);
+        run(world, crash(victim, 1, 0));
+        if has_braked_shard(world, avoid) {
+            return Some(kills);
+        }
+
+        pass_for(world, avoid, 1);
+        if is_replaced {
+            start(world, peers + kills);
+            alive.push(peers + kills);
+        }
+        pass_for(world, avoid, 5);
+    }
+    None
+}
+
+#[test]
+fn key_that_crashes_its_owner_after_six_seconds_is_braked() {
+    let crashes = [false, true].map(|is_replaced| kills_until_brake(6, is_replaced, |world, _| owner(world)));
+    assert_eq!(crashes, [Some(3), Some(7)]);
+}
+
+#[test]
+fn rolling_and_random_kills_brake_no_shard() {
+    for peers in [2, 3, 6] {
+        assert_eq!(kills_until_brake(peers, true, |_, alive| alive[0]), None, "{peers}");
+
+        // A linear congruential generator, whose high bits are the random ones.
+        let mut seed = u64::from(peers);
+        let at_random = |_: &World, alive: &[u8]| {
+            seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+            alive[usize::from(seed.to_be_bytes()[0]) % alive.len()]
+        };
+        assert_eq!(kills_until_brake(peers, true, at_random), None, "{peers}");
     }
 }
 

@@ -56,6 +56,25 @@ fn weights_mix_load_backlog_and_count() {
     assert_eq!(peer_loads(&leader.loads().recent), [400_000, 600_000]);
 }
 
+#[test]
+fn telemetry_figure_counts_as_load_once_it_has_a_weight() {
+    let mut leader = Leader::owning(&[2, 2]);
+    leader.report(&[30, 10]);
+    assert_eq!(
+        peer_loads(&leader.report_telemetry("queue", &[0, 5_000]).recent),
+        [30, 10]
+    );
+
+    leader.set("rebalance.weight.telemetry.queue", 100);
+    let loads = leader.loads().recent;
+    assert_eq!(peer_loads(&loads), [375_000, 625_000]);
+    assert_eq!(loads.pools()[0].scorers["telemetry.queue"], 100);
+
+    // A figure that the pool does not report changes nothing.
+    leader.set("rebalance.weight.telemetry.memory", 100);
+    assert_eq!(peer_loads(&leader.loads().recent), [375_000, 625_000]);
+}
+
 struct Veto(&'static str);
 
 impl Scorer for Veto {

@@ -56,3 +56,12 @@ fn sentence_of_every_rejection_at_level_5_is_that_of_the_fourth_release() {
     }
     golden("texts-level-5-rejections.txt", &text);
 }
+
+#[test]
+fn sentence_of_every_rejection_that_level_6_has_added_is_pinned() {
+    let mut text = String::new();
+    for rejection in rejection_samples::added_in_level_6() {
+        writeln!(text, "{}: {}", rejection.code(), rejection.detail_at(6)).unwrap();
+    }
+    golden("texts-level-6-rejections.txt", &text);
+}

@@ -1,0 +1,27 @@
+//! Sums the processes of the peers that run one for each key, for each service. The mesh never learns the keys themselves.
+
+use std::collections::BTreeMap;
+
+use statemachine::{AWAKE_KEYS, FAILED_KEYS, PeerId, presence::HeartbeatState, record::Peer};
+
+/// The keys of one service that have, or have had, a process of their own.
+#[derive(Debug, Default, Clone, PartialEq, Eq)]
+pub struct KeyProcesses {
+    /// The keys that have a process now.
+    pub awake: u64,
+    /// The number of keys whose process has failed lately, for each peer that has any.
+    pub failed: BTreeMap<PeerId, u64>,
+}
+
+pub(crate) fn read(peer: &Peer, heartbeat: &HeartbeatState, services: &mut BTreeMap<String, KeyProcesses>) {
+    let figures = &heartbeat.report.telemetry;
+    let Some((awake, service)) = figures.get(AWAKE_KEYS).zip(peer.service()) else {
+        return;
+    };
+
+    let processes = services.entry(service.to_string()).or_default();
+    processes.awake = processes.awake.saturating_add(*awake);
+    if let Some(&failed @ 1..) = figures.get(FAILED_KEYS) {
+        processes.failed.insert(peer.id.clone(), failed);
+    }
+}
