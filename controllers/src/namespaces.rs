@@ -1,8 +1,8 @@
 //! Advances namespace operations in batches: creates shards, deletes them, and moves them to match a new spec.
 
-use std::{collections::BTreeMap, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, ops::RangeInclusive, sync::Arc, time::Duration};
 
-use raft::Error;
+use raft::{Error, View};
 use statemachine::{
     AdvanceReshape, BeginMoves, Command, MeshState, NamespaceId, OperationId, PlaceCopies, Placement, ShapeNamespace,
     have_leases_expired,
@@ -11,20 +11,22 @@ use statemachine::{
         by_load::first_layout, gate::Gate, move_backoff::MoveBackoff, move_limits::MoveStart, reshape, shards::Layout,
         targets::Readiness,
     },
-    record::{Namespace, NamespacePhase, Operation, OperationKind},
+    presence::Leases,
+    record::{Health, Namespace, NamespacePhase, Operation, OperationKind, Peer},
 };
 use tokio::time::Instant;
 
 use crate::{
     controller::{Controller, Node, PassOutcome, Throttle},
     loads::LoadTracker,
+    presence::may_get_shards,
     shards::MoveMemory,
 };
 
 /// Maximum number of shards per command, so that applying it takes at most a few milliseconds.
 const BATCH_MAX: usize = 200;
-/// Maximum number of operations advanced per pass. Operations that only wait do not count.
-const OPERATIONS_MAX: usize = 16;
+/// The range of the limit of operations that one pass advances. Operations that only wait do not count.
+const OPERATIONS_PER_PASS: RangeInclusive<usize> = 16..=128;
 /// Maximum number of commands per operation and pass.
 const COMMANDS_MAX: usize = 4;
 /// Backoff after a pass that changed nothing.
@@ -41,7 +43,7 @@ pub(crate) struct Namespaces {
     next: Option<OperationId>,
     memory: MoveMemory,
     /// For each deletion: its `served_until_ms`, and the mesh time at which this leader first saw that value.
-    deletions: BTreeMap<OperationId, (u64, u64)>,
+    deletions: BTreeMap<OperationId, (Option<u64>, u64)>,
 }
 
 impl Namespaces {
@@ -57,22 +59,70 @@ impl Namespaces {
         }
     }
 
-    /// Removes the deletions that would free a name while a lease on a deleted shard may still run.
-    ///
-    /// Apply knows only the current `presence.lease`, and counts from before the commit. This wait covers longer, older
-    /// leases, and those granted until the commit.
-    fn hold_back_deletions(&mut self, mesh: &MeshState, running: &mut Vec<(OperationId, NamespaceId)>, now_ms: u64) {
-        let seen = std::mem::take(&mut self.deletions);
-        running.retain(|(id, namespace)| {
-            let Some(until_ms) = mesh.operation(id).and_then(|operation| operation.terms.served_until_ms) else {
-                return true;
+    /// Removes the operations that must wait for leases. `presence/declared.rs` has the reasons for a creation.
+    fn hold_back(
+        &mut self,
+        view: &View,
+        running: Vec<(OperationId, NamespaceId)>,
+        now_ms: u64,
+    ) -> Result<Vec<(OperationId, NamespaceId)>, Error> {
+        let mesh = &view.state().mesh;
+        self.deletions
+            .retain(|id, _| running.iter().any(|(other, _)| other == id));
+        if running.is_empty() {
+            return Ok(running);
+        }
+
+        let leases = self.tracker.heartbeats().leases();
+        let mut ready = Vec::new();
+        for (id, name) in running {
+            let (Some(operation), Some(namespace)) = (mesh.operation(&id), mesh.namespace(&name)) else {
+                continue;
             };
-            let earlier = seen.get(id).filter(|(earlier_ms, _)| *earlier_ms == until_ms);
-            let since_ms = earlier.map_or(now_ms, |(_, since_ms)| *since_ms);
-            self.deletions.insert(id.clone(), (until_ms, since_ms));
-            self.tracker.heartbeats().leases_expired(since_ms, now_ms)
-                || !ShapeNamespace::may_end_deletion(mesh, namespace)
-        });
+            let may_continue = match (namespace.phase, &leases) {
+                (NamespacePhase::Creating, Some(leases)) => may_get_shards(view, namespace, leases, now_ms)?,
+                // A new leader learns the leases within a moment. Only a lost history or a passive cluster needs them.
+                (NamespacePhase::Creating, None) => mesh.last_cut().is_none() && !mesh.is_replicated(),
+                (NamespacePhase::Deleting, _) => {
+                    self.have_leases_ended(mesh, operation, namespace, leases.as_ref(), now_ms)
+                        || !ShapeNamespace::may_end_deletion(mesh, &name)
+                }
+                (NamespacePhase::Active | NamespacePhase::Reshaping, _) => true,
+            };
+            if may_continue {
+                ready.push((id, name));
+            }
+        }
+        Ok(ready)
+    }
+
+    /// Returns true if a deletion may free its name, because no lease that depends on the namespace can still run.
+    ///
+    /// Apply knows only the current lease, and counts from before the commit. This wait covers longer, older leases, and
+    /// those granted until the commit.
+    fn have_leases_ended(
+        &mut self,
+        mesh: &MeshState,
+        operation: &Operation,
+        namespace: &Namespace,
+        leases: Option<&Leases>,
+        now_ms: u64,
+    ) -> bool {
+        let until_ms = operation.terms.served_until_ms;
+        let seen = self.deletions.entry(operation.id.clone()).or_insert((until_ms, now_ms));
+        if seen.0 != until_ms {
+            *seen = (until_ms, now_ms);
+        }
+
+        // Only the namespace's record tells a later leader of the lease that it has declared, and so of its pause.
+        let service = namespace.service_name();
+        let has_declared = namespace.lease.is_some();
+        if has_declared && leases.is_none_or(|leases| leases.of_name(service).is_paused()) {
+            return false;
+        }
+        let may_hold_lease = |peer: &Peer| matches!(peer.health, Health::Alive | Health::Suspect);
+        let has_holders = until_ms.is_some() || (has_declared && mesh.peers_of(service).any(may_hold_lease));
+        !has_holders || self.tracker.heartbeats().leases_expired(namespace, seen.1, now_ms)
     }
 }
 
@@ -91,9 +141,8 @@ impl Controller for Namespaces {
         }
         let view = node.handle.view();
         let cache = self.layout.take();
-        let mut running = running(&view.state().mesh);
         let now_ms = node.handle.mesh_time_ms()?;
-        self.hold_back_deletions(&view.state().mesh, &mut running, now_ms);
+        let mut running = self.hold_back(&view, running(&view.state().mesh), now_ms)?;
         if running.is_empty() {
             return Ok(PassOutcome::Idle);
         }
@@ -166,8 +215,7 @@ struct PassPlan {
 }
 
 impl PassPlan {
-    /// Plans the next commands of these operations in order, up to [`OPERATIONS_MAX`]. `cache` is the previous pass's
-    /// layout.
+    /// Plans the next commands of these operations in order. `cache` is the previous pass's layout.
     fn new(
         mesh: &MeshState,
         loads: &Loads,
@@ -183,9 +231,12 @@ impl PassPlan {
             layout: None,
             next: None,
         };
+
+        // Each pass reads the loads of the whole mesh, so the number of passes must not grow with the queue.
+        let limit = (running.len() / 4).clamp(*OPERATIONS_PER_PASS.start(), *OPERATIONS_PER_PASS.end());
         let mut advanced = 0;
         for (operation, namespace) in running {
-            if advanced >= OPERATIONS_MAX {
+            if advanced >= limit {
                 steps.next = Some(operation.clone());
                 break;
             }
@@ -400,10 +451,12 @@ mod tests {
             world.create(n, 4, 0);
         }
         let pass = steps(&world);
-        assert_eq!(pass.commands.len(), OPERATIONS_MAX);
+        assert_eq!(pass.commands.len(), *OPERATIONS_PER_PASS.start());
         assert_eq!(
             pass.next.as_ref(),
-            running(world.mesh()).get(OPERATIONS_MAX).map(|(id, _)| id)
+            running(world.mesh())
+                .get(*OPERATIONS_PER_PASS.start())
+                .map(|(id, _)| id)
         );
     }
 

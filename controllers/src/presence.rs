@@ -4,23 +4,26 @@
 //! and the next leader resumes from them.
 
 mod batches;
+mod declared;
 mod heartbeats;
 mod leases;
 mod pause;
 
 use std::time::Duration;
 
-use raft::{Error, ServingPeriod};
+use raft::{Error, ServingPeriod, View};
 use statemachine::{
     Conditions, MeshState, ObservePeers, Outcome, Request,
-    presence::{Findings, HealthFeed, OutstandingLeases, Terms},
+    presence::{Findings, HealthFeed, Lease, Leases, Terms},
 };
 use tokio::time::Instant;
 
+pub(crate) use self::declared::may_get_shards;
 pub use self::heartbeats::{HeartbeatResponse, HeartbeatTracker};
 use self::{
     batches::{RejectionBackoff, Transition, batch_len, record_bytes},
-    leases::Leases,
+    declared::DeclaredLeases,
+    leases::UsualLease,
     pause::LeasePause,
 };
 use crate::controller::{Controller, Node, PassOutcome};
@@ -41,7 +44,8 @@ pub(crate) struct Presence {
     /// The leadership in which the table began, and the mesh time of the last check. Unlike timers, that counts suspends.
     checked: Option<(Option<ServingPeriod>, u64)>,
     feed: HealthFeed,
-    leases: Leases,
+    usual: UsualLease,
+    declared: DeclaredLeases,
     pause: LeasePause,
     backoff: RejectionBackoff,
 }
@@ -54,26 +58,41 @@ impl Presence {
             is_current: false,
             checked: None,
             feed: HealthFeed::default(),
-            leases: Leases::default(),
+            usual: UsualLease::default(),
+            declared: DeclaredLeases::default(),
             pause: LeasePause::default(),
             backoff: RejectionBackoff::default(),
         }
     }
 
+    /// Returns the lease of each service.
+    fn leases(&mut self, view: &View, now_ms: u64) -> Result<Leases, Error> {
+        let granted_ms = self.usual.grantable_ms(view, now_ms)?;
+        let usual = Lease {
+            longest_ms: self.usual.longest_ms(view, now_ms)?.max(granted_ms),
+            ..Lease::new(granted_ms)
+        };
+        let mut leases = self.declared.update(view, usual, now_ms)?;
+        self.pause.update(view, &mut leases)?;
+        Ok(leases)
+    }
+
     /// Derives health transitions from the heartbeats received so far.
-    fn evaluate(
-        &mut self,
-        mesh: &MeshState,
-        period: Option<ServingPeriod>,
-        terms: Terms,
-        outstanding: OutstandingLeases,
-        now_ms: u64,
-    ) -> Findings {
-        let changes = (!mesh.is_frozen()).then(|| self.feed.advance(mesh));
+    fn evaluate(&mut self, mesh: &MeshState, period: Option<ServingPeriod>, leases: Leases, now_ms: u64) -> Findings {
+        let terms = Terms {
+            lease_ms: leases.usual.granted_ms,
+            ..Terms::of(mesh.settings())
+        };
+        let changes = self.feed.advance(mesh);
         // Between two leaderships, another leader may have granted leases that this table does not know.
         let checked = self.checked.replace((period, now_ms));
         let has_gap = checked.is_some_and(|(before, at_ms)| before != period || now_ms > at_ms + STALL_MIN_MS);
-        self.heartbeats.evaluate(terms, outstanding, changes, has_gap, now_ms)
+        self.heartbeats.update(terms, leases, changes, has_gap, now_ms);
+        // Leases continue during a freeze. A transition could not be committed, and would only cost its peer the lease.
+        if mesh.is_frozen() {
+            return Findings::default();
+        }
+        self.heartbeats.evaluate(now_ms)
     }
 
     /// Proposes health transitions. Returns false if the command was rejected, in which case none was recorded.
@@ -151,17 +170,10 @@ impl Controller for Presence {
         }
         self.is_current = false;
         let now_ms = node.handle.mesh_time_ms()?;
-        let terms = Terms {
-            lease_ms: self.leases.grantable_ms(&view, now_ms)?,
-            ..Terms::of(mesh.settings())
-        };
-        let outstanding = OutstandingLeases {
-            longest_ms: self.leases.longest_ms(&view, now_ms)?,
-            has_lost: self.pause.update(&view)? && !statemachine::is_planted("unpaused-leases"),
-        };
+        let leases = self.leases(&view, now_ms)?;
         // Read after the view, so that the view is not from a later leadership.
         let period = *node.handle.watch_serving().borrow();
-        let findings = self.evaluate(mesh, period, terms, outstanding, now_ms);
+        let findings = self.evaluate(mesh, period, leases, now_ms);
         if let Some(expiry_ms) = findings.next_expiry_ms {
             self.next = self
                 .next

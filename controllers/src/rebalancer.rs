@@ -248,7 +248,13 @@ impl Controller for Rebalancer {
         let mesh = &view.state().mesh;
         // A shard that is moved or split during the pause of leases could not start before its end.
         if is_dormant(mesh)
-            || (mesh.last_cut().is_some() && self.shared.tracker.heartbeats().are_leases_paused() != Some(false))
+            || (mesh.last_cut().is_some()
+                && self
+                    .shared
+                    .tracker
+                    .heartbeats()
+                    .leases()
+                    .is_none_or(|leases| leases.is_any_paused()))
             || (statemachine::is_planted("stalled-plan")
                 && self.versions.is_none()
                 && mesh.executing_plans().count() > 0)

@@ -5,12 +5,11 @@ mod gaps;
 use std::{mem, sync::Arc, time::Duration};
 
 use raft::{Error, Threads, View};
-use statemachine::{
-    Revision, Stamp,
-    serving::{Input, Observer},
-};
+use serving::{Input, Interruption, Observer};
+use statemachine::{Revision, Stamp};
 use tokio::time::Instant;
 
+use self::gaps::Gap;
 pub(crate) use self::gaps::Gaps;
 use crate::{
     controller::{Controller, Node, PassOutcome},
@@ -22,14 +21,10 @@ const INTERVAL: Duration = Duration::from_millis(500);
 /// The pause after a pass, as a multiple of its length, and the most by which it exceeds that length.
 const PAUSE_FACTOR: u32 = 100;
 const PAUSE_MAX: Duration = Duration::from_secs(2);
-/// A pass that is later than this shows a stall, in which no lease was granted.
-const STALL_MIN: Duration = Duration::from_secs(1);
+/// A pass that is later than this shows a stall. A shorter one hides nothing, because peers repeat their reports.
+const STALL_MIN: Duration = Duration::from_secs(3);
 /// The most revisions that are searched for the last commit before a restart.
 const SEARCHED_MAX: usize = 1_000;
-/// A new leader records the time before it within this time.
-const FIRST_WRITE_MS: u64 = 5_000;
-/// A longer time between two commits is taken for a quiet mesh.
-const UNRECORDED_MAX_MS: u64 = 60_000;
 
 fn wall_ms_of(view: &View, revision: Revision) -> Option<u64> {
     Some(view.unit(revision).ok()??.unit.stamp.wall_ms)
@@ -40,6 +35,45 @@ fn last_commit_before(view: &View, at_ms: u64) -> u64 {
     let revisions = (1..=view.position().revision.0).rev().take(SEARCHED_MAX);
     let mut times = revisions.map_while(|revision| wall_ms_of(view, Revision(revision)));
     times.find(|wall_ms| *wall_ms < at_ms).unwrap_or(at_ms)
+}
+
+fn millis(time: Duration) -> u64 {
+    u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// This node's account of the time before a pass.
+#[derive(Clone, Copy)]
+struct Absence {
+    /// The length of a time without a working leader that has ended since the last pass, or 0.
+    leaderless_ms: u64,
+    /// The time for which no leader has lasted, or 0.
+    unsettled_ms: u64,
+    /// True if that time began before this node could see it.
+    has_unseen_start: bool,
+    /// The longest lease that a peer may hold. It exceeds the setting for a while after that is lowered.
+    longest_lease_ms: u64,
+}
+
+impl Absence {
+    fn interruption(self, view: &View, is_paused: bool, now_ms: u64) -> Interruption {
+        let mut lost_ms = now_ms.saturating_sub(self.unsettled_ms.max(self.leaderless_ms));
+        if self.has_unseen_start {
+            lost_ms = last_commit_before(view, lost_ms);
+        }
+
+        // A lost history may have granted leases of any length.
+        let renewed_ms = now_ms.saturating_sub(self.leaderless_ms);
+        let cut = view.state().mesh.last_cut();
+        let cut_ms = cut.and_then(|cut| wall_ms_of(view, cut.fork.next()));
+        let has_lost_leases = is_paused || cut_ms >= Some(renewed_ms.saturating_sub(self.longest_lease_ms));
+        let has_outlasted_leases = self.leaderless_ms > self.longest_lease_ms && !has_lost_leases;
+
+        Interruption {
+            lost_ms,
+            was_absent: self.has_unseen_start,
+            leases_ended_ms: has_outlasted_leases.then_some(renewed_ms + self.longest_lease_ms),
+        }
+    }
 }
 
 /// Observes whether shards are served while this node leads.
@@ -98,44 +132,38 @@ impl Controller for Serving {
         let late = self.due.replace(uptime).map(|due| uptime.saturating_sub(due));
         let stall = late.filter(|late| *late > STALL_MIN);
         // Heartbeats are tracked only once the state has all commits of earlier leaders.
-        let Some((reports, longest_lease_ms)) = self.heartbeats.reports().zip(self.heartbeats.longest_lease_ms())
-        else {
+        let Some((reports, leases)) = self.heartbeats.reports().zip(self.heartbeats.leases()) else {
             return Ok(PassOutcome::Again(INTERVAL / 5));
         };
         let now = Stamp {
             mesh_time_ms: node.handle.mesh_time_ms()?,
             wall_ms: node.clock.wall_ms(),
         };
-        let (gap, unsettled) = (self.gaps.take_leaderless(uptime), self.gaps.unsettled());
-        let millis = |time: Option<Duration>| u64::try_from(time.unwrap_or_default().as_millis()).unwrap_or(u64::MAX);
-        let [leaderless_ms, unsettled_for_ms] =
-            [gap, unsettled].map(|gap| millis(gap.map(|gap| uptime.saturating_sub(gap.since)).max(stall)));
-        let (view, heartbeats) = (node.handle.view(), self.heartbeats.clone());
+
+        let unsettled = self.gaps.unsettled();
+        let length_ms = |gap: Option<Gap>| gap.map_or(0, |gap| millis(uptime.saturating_sub(gap.since)));
+        let absence = Absence {
+            leaderless_ms: length_ms(self.gaps.take_leaderless(uptime)).max(stall.map_or(0, millis)),
+            unsettled_ms: length_ms(unsettled),
+            has_unseen_start: unsettled.is_some_and(|gap| gap.has_unseen_start),
+            longest_lease_ms: leases.longest_ms(),
+        };
+
+        let view = node.handle.view();
+        let heartbeats = self.heartbeats.clone();
         let mut observer = mem::take(&mut self.observer);
         let observe = move || {
-            let mut unsettled_ms = now.wall_ms.saturating_sub(unsettled_for_ms);
-            let mut unrecorded_ms = unsettled_ms;
-            let resumes = observer.resumes_after(leaderless_ms);
-            if resumes && unsettled.is_some_and(|gap| gap.is_first) {
-                unsettled_ms = last_commit_before(&view, unsettled_ms);
-                let earlier_ms = last_commit_before(&view, unsettled_ms.saturating_sub(FIRST_WRITE_MS));
-                if earlier_ms + UNRECORDED_MAX_MS >= unsettled_ms {
-                    unrecorded_ms = earlier_ms;
-                }
-            }
-            let (mesh, began) = (&view.state().mesh, Instant::now());
-            let cut = mesh.last_cut().filter(|_| resumes);
+            let began = Instant::now();
+            let mesh = &view.state().mesh;
+            let is_paused = leases.is_any_paused();
+            let was_interrupted = observer.is_new() || absence.leaderless_ms > 0;
             let live = observer.observe(&Input {
                 mesh,
                 reports: &reports,
                 ahead: &heartbeats.peers_ahead(),
-                is_paused: heartbeats.are_leases_paused() != Some(false),
-                cut_ms: cut.and_then(|cut| wall_ms_of(&view, cut.fork.next())),
-                longest_lease_ms,
-                leaderless_ms,
-                was_absent: gap.is_some_and(|gap| gap.is_first) || unsettled.is_some_and(|gap| gap.has_pause),
-                unsettled_ms,
-                unrecorded_ms,
+                expired: &heartbeats.peers_without_lease(mesh, now.mesh_time_ms),
+                leases: &leases,
+                interruption: was_interrupted.then(|| absence.interruption(&view, is_paused, now.wall_ms)),
                 now,
             });
             (observer.writes(mesh, now), observer, live, began.elapsed())
@@ -145,7 +173,7 @@ impl Controller for Serving {
         self.heartbeats.set_live(Some(Arc::new(live)));
         let pause = spent.saturating_mul(PAUSE_FACTOR).clamp(INTERVAL, PAUSE_MAX + spent);
         (self.next, self.due) = (Instant::now() + pause, Some(node.clock.monotonic() + pause));
-        node.propose_all("serving", writes.into_iter().map(Into::into).collect())
+        node.propose_all("serving", writes)
             .await
             .inspect_err(|_| self.observer.retry_writes())?;
         Ok(PassOutcome::Idle)

@@ -13,6 +13,7 @@ pub(crate) mod generation;
 pub mod health;
 pub(crate) mod history;
 pub(crate) mod install;
+mod last_stamp;
 pub(crate) mod load;
 pub(crate) mod machine;
 pub(crate) mod prune;

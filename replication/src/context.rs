@@ -6,7 +6,8 @@ use std::sync::Arc;
 use parking_lot::Mutex;
 use raft::Committed;
 use raft::env::Clock;
-use statemachine::{ClusterId, Command, Conditions, Origin, Request};
+use statemachine::cluster::{self, FenceCause};
+use statemachine::{ClusterId, Command, Conditions, Origin, Request, Stamp, Term};
 use tokio::time::Instant;
 
 use crate::ports::{ExpectedIdentity, Link};
@@ -73,5 +74,17 @@ impl Context {
             command,
         };
         self.raft.propose(request, deadline).await
+    }
+
+    /// Keeps this cluster from being active until it is promoted again, or follows another cluster in `term` or later.
+    pub async fn fence(&self, term: Term, mut cause: FenceCause, deadline: Instant) -> Result<(), raft::Error> {
+        // Older nodes cannot store a rollback. A recovery has the same effects, and differs only in the status.
+        if self.raft.view().state().mesh.feature_level() < cause.level() {
+            cause = FenceCause::Recovered;
+        }
+
+        let stamp = Stamp::default();
+        let fence = cluster::Command::Fence { stamp, term, cause };
+        self.raft.propose_cluster(fence, deadline).await.map(drop)
     }
 }

@@ -54,9 +54,9 @@ impl Failover {
         .await;
     }
 
-    /// Serves another cluster's request. Only the leader can.
+    /// Serves a request of another cluster's leader, which only this cluster's leader can, or of its own leader.
     pub async fn serve(&self, from: &ClusterId, request: Request, deadline: Instant) -> Result<Response, Error> {
-        if from == self.ctx.cluster_id() {
+        if from == self.ctx.cluster_id() && !matches!(request, Request::TryVoters) {
             return Err(Error::unavailable(format!("the caller also has the cluster id {from}")));
         }
         Ok(match request {
@@ -66,6 +66,7 @@ impl Failover {
             }
             Request::Reach(position) => self.serve_reach(position, deadline).await?,
             Request::Hearing => Response::Hearing(self.serve_hearing(deadline).await?),
+            Request::TryVoters => Response::ReachesVoters(self.fencing.reaches_voters().await),
         })
     }
 }

@@ -1,11 +1,13 @@
 //! Keeps two clusters from serving at the same time.
 //!
 //! Each cluster's leader probes the other clusters and the witness (`probes`). The active cluster's probes renew its
-//! lease (`lease`). A cluster that hears of a newer term fences itself (`duties`). A new epoch needs the votes of a
-//! majority (`election`). The rules for promises and votes are in [`Ballot`].
+//! lease (`lease`). A leader that the voters do not answer gives way to a follower that they do (`give_way`). A
+//! cluster that hears of a newer history fences itself (`duties`). A new epoch needs the votes of a majority
+//! (`election`). The rules for promises and votes are in [`Ballot`].
 
 mod duties;
 mod election;
+mod give_way;
 mod hand_over;
 mod lease;
 mod ports;
@@ -16,7 +18,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::{join, join_all, join3};
+use futures::future::{join, join_all, join4};
 use parking_lot::Mutex;
 use statemachine::record::{Topology, Voter};
 use statemachine::{Position, Role};
@@ -155,7 +157,7 @@ impl Fencing {
             tokio::select! {
                 biased;
                 _ = leadership.changed() => {}
-                _ = join3(probes, self.guard_role(&parties), self.maintain_voters()), if leads => {}
+                _ = join4(probes, self.guard_role(&parties), self.maintain_voters(), self.give_way_if_cut_off()), if leads => {}
             }
         }
     }

@@ -63,16 +63,31 @@ impl Context {
 
     /// Calls the witness.
     pub async fn call_witness(&self, address: &str, body: Request, deadline: Instant) -> Result<Response, CallError> {
+        self.call_address(address, ExpectedIdentity::Witness, body, deadline)
+            .await
+    }
+
+    /// Calls a node of this cluster, which need not lead.
+    pub async fn call_member(&self, address: &str, body: Request, deadline: Instant) -> Result<Response, CallError> {
+        let own = ExpectedIdentity::Cluster(self.cluster_id().clone());
+        self.call_address(address, own, body, deadline).await
+    }
+
+    async fn call_address(
+        &self,
+        address: &str,
+        expect: ExpectedIdentity,
+        body: Request,
+        deadline: Instant,
+    ) -> Result<Response, CallError> {
         let remote = Remote {
             address: address.to_owned(),
-            expect: ExpectedIdentity::Witness,
+            expect,
             lane: Lane::Control,
         };
         let header = self.header();
-        Ok(self
-            .call_node(&remote, Frame { header, body }.encode(), deadline)
-            .await?
-            .body)
+        let response = self.call_node(&remote, Frame { header, body }.encode(), deadline);
+        Ok(response.await?.body)
     }
 
     /// Calls the last known leader. If it fails or is slow, calls all other addresses and follows their redirects.

@@ -92,7 +92,7 @@ fn newest_active(view: &View, stream: &Stream, ids: &BTreeSet<ClusterId>) -> (Te
     );
     let fenced_by = state.cluster.fence().and_then(|fence| match &fence.cause {
         FenceCause::Superseded { by } => Some((fence.term, Some(by))),
-        FenceCause::Recovered => None,
+        FenceCause::Recovered | FenceCause::RolledBack => None,
     });
     let reported = ids.iter().filter_map(|id| {
         let (report, _) = stream.observation(id)?;
@@ -357,7 +357,11 @@ impl Builder<'_> {
             format!("the active cluster {own} has no lease from the other regions")
         } else if can_judge && self.is_active_lost() {
             match &self.active {
-                Some(id) if self.role(id) == Some(Role::Fenced) => format!("cluster {id} is fenced"),
+                Some(id) if self.role(id) == Some(Role::Fenced) => {
+                    format!(
+                        "cluster {id} is fenced; `mesh status --in-cluster {id}` shows if its disks were rolled back"
+                    )
+                }
                 Some(id) => format!("the active cluster {id} does not respond"),
                 None => "no cluster is active".to_owned(),
             }

@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used)]
 
+mod declared_leases;
 mod gate;
 
 use raft::{Threads, testing};

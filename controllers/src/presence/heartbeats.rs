@@ -6,16 +6,16 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use serving::{Live, ProxyMeters};
 use statemachine::{
     Change, ClusterId, MeshState, PeerId,
     load::Loads,
     plan::{hand_over, shard_troubles::Trouble},
     presence::{
-        Findings, HealthChanges, HeartbeatState, MassSilence, OutstandingLeases, PeerAhead, PeersAhead,
-        ReplicatedHealth, Report, Reports, Table, Terms,
+        EarlierSilences, Findings, HealthChanges, HeartbeatState, Leases, MassSilence, PeerAhead, PeersAhead,
+        ReplicatedHealth, Report, Reports, RequestCounts, Table, Terms,
     },
-    record::{Health, Record},
-    serving::Live,
+    record::{Health, Namespace, Record},
 };
 use tokio::sync::Notify;
 
@@ -30,6 +30,8 @@ pub struct HeartbeatTracker(Arc<Mutex<Inner>>);
 struct Inner {
     /// `Some` while this node leads.
     table: Option<Table>,
+    /// The silences that this node's last table had observed.
+    earlier_silences: EarlierSilences,
     mass_silence: Option<MassSilence>,
     /// True while the outcome of this node's last health transitions is unknown. It outlasts the table.
     is_proposing: bool,
@@ -43,6 +45,8 @@ struct Inner {
     troubles: Vec<Trouble>,
     /// The latest result of the serving loop.
     live: Option<Arc<Live>>,
+    /// The requests that have failed at proxies during this leadership.
+    proxies: ProxyMeters,
     /// Number of transitions into each health state since the process started.
     transitions: BTreeMap<Health, u64>,
     peer_condition_signal: Arc<Notify>,
@@ -57,7 +61,7 @@ pub struct HeartbeatResponse {
     pub keeping_ms: u64,
     /// Time until the peer's next heartbeat, in ms.
     pub next_ms: u64,
-    /// Time after which any lease has expired, in ms.
+    /// Time after which any lease of the peer has expired, in ms.
     pub longest_expiry_ms: u64,
 }
 
@@ -92,7 +96,7 @@ impl HeartbeatTracker {
             table.record_strain(received_ms);
         }
         let lease_ms = table.record_heartbeat(peer, stored, received_ms, report);
-        let terms = table.terms().with_lease(stored.lease_ms);
+        let terms = table.terms_of(peer, stored);
         // A peer that is not alive yet gets the shortest interval, so that it gets its lease soon. Under strain,
         // thousands may be late at once, and their further heartbeats would keep them late.
         let next_ms = match stored.health {
@@ -100,7 +104,7 @@ impl HeartbeatTracker {
             Health::Suspect | Health::Dead if inner.is_strained => terms.heartbeat_interval_ms(),
             Health::Unknown | Health::Suspect | Health::Dead => terms.fast_interval_ms(),
         };
-        let longest_expiry_ms = table.longest_expiry_ms();
+        let longest_expiry_ms = table.own_expiry_ms(peer, stored);
         if changed {
             inner.peer_condition_signal.notify_one();
         }
@@ -144,13 +148,32 @@ impl HeartbeatTracker {
             .is_some_and(|table| table.lease_expired(peer, stored, now_ms))
     }
 
-    /// Returns true if every lease granted up to `since_ms` has expired. False if this node is not tracking heartbeats.
-    pub(crate) fn leases_expired(&self, since_ms: u64, now_ms: u64) -> bool {
+    /// Returns the suspect peers whose last lease has run out. Empty unless this node leads.
+    pub(crate) fn peers_without_lease(&self, mesh: &MeshState, now_ms: u64) -> BTreeSet<PeerId> {
+        // Heartbeats wait for the lock, so the scan of all peers comes first.
+        let mut peers = Vec::from_iter(mesh.peers_after(None).filter(|peer| peer.health == Health::Suspect));
         let inner = self.0.lock();
-        inner
-            .table
-            .as_ref()
-            .is_some_and(|table| table.leases_expired(since_ms, now_ms))
+        let Some(table) = &inner.table else {
+            return BTreeSet::new();
+        };
+        peers.retain(|peer| table.has_run_out_of_lease(&peer.id, ReplicatedHealth::of(peer), now_ms));
+        peers.into_iter().map(|peer| peer.id.clone()).collect()
+    }
+
+    /// Returns true if every lease that was granted on a namespace's shards up to `since_ms` has expired.
+    /// False if this node is not tracking heartbeats.
+    pub(crate) fn leases_expired(&self, namespace: &Namespace, since_ms: u64, now_ms: u64) -> bool {
+        let inner = self.0.lock();
+        let Some(table) = &inner.table else {
+            return false;
+        };
+        let of_joined = table.leases().of_name(namespace.service_name());
+        // Registered peers hold the shards of a namespace without a service too.
+        let of_others = table.leases().of(namespace.service.as_ref());
+        let expiry_ms = table
+            .service_expiry_ms(of_joined)
+            .max(table.service_expiry_ms(of_others));
+        now_ms.saturating_sub(since_ms) >= expiry_ms
     }
 
     /// Returns the latest heartbeat of every peer, or `None` if this node is not tracking heartbeats.
@@ -245,18 +268,28 @@ impl HeartbeatTracker {
         self.0.lock().live.clone()
     }
 
-    pub(crate) fn set_live(&self, live: Option<Arc<Live>>) {
-        self.0.lock().live = live;
+    /// Publishes a pass of the serving loop, with the proxies' requests added. `None` ends the leadership.
+    pub(crate) fn set_live(&self, mut live: Option<Arc<Live>>) {
+        let inner = &mut *self.0.lock();
+        match live.as_mut().map(Arc::make_mut) {
+            Some(live) => inner.proxies.add_to(&mut live.traffic, live.at_ms),
+            None => inner.proxies = ProxyMeters::default(),
+        }
+        inner.live = live;
     }
 
-    pub(crate) fn longest_lease_ms(&self) -> Option<u64> {
-        self.0.lock().table.as_ref().map(Table::longest_lease_ms)
+    /// Adds the requests that a proxy of a service has counted. `keys` are the proxy's key rules.
+    pub fn record_proxy_requests(&self, service: &str, counts: RequestCounts, keys: Vec<String>, wall_ms: u64) {
+        let inner = &mut *self.0.lock();
+        if inner.live.is_some() {
+            inner.proxies.record(service, counts, keys, wall_ms);
+        }
     }
 
-    /// Returns true during the pause of leases; `None` until this node leads and knows whether there is one.
+    /// Returns the lease of each service, with its pause; `None` until this node leads and knows them.
     #[must_use]
-    pub fn are_leases_paused(&self) -> Option<bool> {
-        self.0.lock().table.as_ref().map(Table::is_paused)
+    pub fn leases(&self) -> Option<Leases> {
+        self.0.lock().table.as_ref().map(|table| table.leases().clone())
     }
 
     /// Returns the number of transitions into each health state since the process started.
@@ -270,35 +303,38 @@ impl HeartbeatTracker {
         self.0.lock().is_strained = is_strained;
     }
 
-    /// Derives health transitions, and starts tracking heartbeats if this node does not yet.
-    /// `changes` is `None` during a freeze. After a gap in which heartbeats may have been missed, all timers restart.
-    pub(super) fn evaluate(
-        &self,
-        terms: Terms,
-        outstanding: OutstandingLeases,
-        changes: Option<HealthChanges<'_>>,
-        has_gap: bool,
-        now_ms: u64,
-    ) -> Findings {
+    /// Gives the table the latest state, and starts tracking heartbeats if this node does not yet.
+    /// After a gap in which heartbeats may have been missed, all timers restart.
+    pub(super) fn update(&self, terms: Terms, leases: Leases, changes: HealthChanges<'_>, has_gap: bool, now_ms: u64) {
         let inner = &mut *self.0.lock();
-        let table = inner.table.get_or_insert_with(|| Table::new(terms, now_ms));
+        let table = inner.table.get_or_insert_with(|| {
+            let mut table = Table::with_leases(terms, leases.clone(), now_ms);
+            table.continue_silences(std::mem::take(&mut inner.earlier_silences));
+            table
+        });
         if has_gap {
             table.restart_timers(now_ms);
         }
         if inner.is_strained {
             table.record_strain(now_ms);
         }
-        table.set_terms(terms, outstanding);
-        // Leases continue during a freeze. A transition could not be committed, and would only cost its peer the lease.
-        let Some(changes) = changes else {
-            return Findings::default();
-        };
+        table.set_terms(terms, leases);
+
         for peer in &changes.removed {
             table.forget(peer);
             inner.stopping.remove(peer);
             inner.failing.remove(peer);
         }
-        let findings = table.evaluate(now_ms, changes.changed.into_iter());
+        table.update(changes.changed.into_iter());
+    }
+
+    /// Derives the health transitions that are due.
+    pub(super) fn evaluate(&self, now_ms: u64) -> Findings {
+        let inner = &mut *self.0.lock();
+        let Some(table) = &mut inner.table else {
+            return Findings::default();
+        };
+        let findings = table.evaluate(now_ms, std::iter::empty());
         let before = std::mem::replace(&mut inner.mass_silence, findings.mass_silence);
         match (before, findings.mass_silence) {
             (None, Some(MassSilence { silent, total: of })) => tracing::warn!(
@@ -325,7 +361,10 @@ impl HeartbeatTracker {
     /// Forgets all heartbeats, when this node stops leading.
     pub(super) fn stop_tracking(&self) {
         let mut inner = self.0.lock();
-        (inner.table, inner.mass_silence) = (None, None);
+        if let Some(table) = inner.table.take() {
+            inner.earlier_silences = table.silences();
+        }
+        inner.mass_silence = None;
         inner.stopping.clear();
         inner.failing.clear();
     }

@@ -8,12 +8,12 @@ use statemachine::{
     record::{Config, Kind, Record, Settings},
 };
 
-/// Maximum number of settings changes searched for a longer lease.
-const CHANGES_MAX: usize = 64;
+/// Maximum number of changes searched for a longer lease.
+pub(super) const CHANGES_MAX: usize = 64;
 
-/// Cache of the longest lease that may still be valid.
+/// Cache of the bounds of the lease that follows `presence.lease`.
 #[derive(Debug, Default)]
-pub(super) struct Leases {
+pub(super) struct UsualLease {
     /// The settings version for which the cached value is valid, and its expiry in mesh time.
     valid_for: Option<(u64, u64)>,
     longest_ms: u64,
@@ -21,7 +21,7 @@ pub(super) struct Leases {
     grantable: Option<((u64, Revision), u64)>,
 }
 
-impl Leases {
+impl UsualLease {
     /// Returns the lease to grant, in ms. A longer setting applies only once every passive cluster has it, or its
     /// history hold has expired.
     ///
@@ -94,13 +94,13 @@ fn settings_at(view: &View, revision: Revision) -> Result<(Settings, Option<Revi
     })
 }
 
-/// Read access to the settings and their history.
-trait SettingsHistory {
+/// Read access to the history of one lease: that of the settings, or that of a namespace.
+pub(super) trait LeaseHistory {
     /// Returns the current lease length, in ms.
     fn lease_ms(&self) -> u64;
-    /// Returns the revision that last changed the settings, or `None` if they were never set.
+    /// Returns the revision that last changed the lease, or `None` if it was never set.
     fn last_change(&self) -> Option<Revision>;
-    /// Returns up to [`CHANGES_MAX`] retained revisions before `revision` that changed the settings, newest first.
+    /// Returns up to [`CHANGES_MAX`] retained revisions before `revision` that may have changed the lease, newest first.
     fn changes_before(&self, revision: Revision) -> Result<Vec<Revision>, Error>;
     /// Returns the oldest retained revision.
     fn oldest(&self) -> Revision;
@@ -110,7 +110,7 @@ trait SettingsHistory {
     fn lease_ms_at(&self, revision: Revision) -> Result<Option<u64>, Error>;
 }
 
-impl SettingsHistory for View {
+impl LeaseHistory for View {
     fn lease_ms(&self) -> u64 {
         self.state().mesh.settings().presence_lease_ms
     }
@@ -142,7 +142,7 @@ impl SettingsHistory for View {
 }
 
 /// Returns the shortest lease length in force at a retained revision from `from` on.
-fn shortest_from(history: &impl SettingsHistory, from: Revision) -> Result<u64, Error> {
+pub(super) fn shortest_from(history: &impl LeaseHistory, from: Revision) -> Result<u64, Error> {
     let mut shortest_ms = history.lease_ms();
     let mut next = history.last_change();
     while let Some(last) = next.filter(|last| *last > from) {
@@ -157,13 +157,13 @@ fn shortest_from(history: &impl SettingsHistory, from: Revision) -> Result<u64, 
 }
 
 /// Returns the longest lease length in force since `since_ms`, or `max_ms` if history cannot determine it.
-fn longest_since(history: &impl SettingsHistory, since_ms: u64, max_ms: u64) -> Result<u64, Error> {
+pub(super) fn longest_since(history: &impl LeaseHistory, since_ms: u64, max_ms: u64) -> Result<u64, Error> {
     longest_up_to(history, history.lease_ms(), history.last_change(), since_ms, max_ms)
 }
 
 /// Returns the longest lease length in force from `since_ms` up to the change `last`, which set `lease_ms`.
 fn longest_up_to(
-    history: &impl SettingsHistory,
+    history: &impl LeaseHistory,
     lease_ms: u64,
     last: Option<Revision>,
     since_ms: u64,
@@ -226,7 +226,7 @@ mod tests {
         }
     }
 
-    impl SettingsHistory for Changes {
+    impl LeaseHistory for Changes {
         fn lease_ms(&self) -> u64 {
             self.changes.last().map_or(10_000, |(_, lease_ms)| *lease_ms)
         }

@@ -20,10 +20,8 @@ const PAUSE_MIN: Duration = Duration::from_secs(4);
 pub(super) struct Gap {
     pub since: Duration,
     until: Duration,
-    /// True if it began with this process.
-    pub is_first: bool,
-    /// True if this process was paused during it.
-    pub has_pause: bool,
+    /// True if it may have begun earlier: before this process, or while this cluster was passive.
+    pub has_unseen_start: bool,
     /// The term at its end.
     term: u64,
 }
@@ -48,8 +46,7 @@ impl State {
         let extend = |old: Option<Gap>, since| Gap {
             since: old.map_or(since, |old| old.since),
             until: now,
-            is_first: old.map_or(before.is_none(), |old| old.is_first),
-            has_pause: is_paused || old.is_some_and(|old| old.has_pause),
+            has_unseen_start: old.map_or(before.is_none(), |old| old.has_unseen_start),
             term,
         };
         if !had_quorum {
@@ -66,9 +63,13 @@ impl State {
             self.unsettled = Some(extend(self.unsettled, checked));
         }
         self.unsettled.take_if(|gap| now >= gap.until + SETTLED_AFTER);
-        // Another cluster has granted the leases, so these were no gaps of the mesh.
+        // Another cluster has granted the leases, so these were no gaps of the mesh. That cluster's gaps are unknown.
         if has_quorum && role == Role::Passive {
-            (self.leaderless, self.unsettled) = (None, None);
+            self.leaderless = None;
+            self.unsettled = Some(Gap {
+                has_unseen_start: true,
+                ..extend(None, now)
+            });
         }
     }
 }
@@ -131,7 +132,7 @@ mod tests {
         let mut state = State::default();
         let mut run = |seconds: std::ops::Range<u64>, term, has_quorum| {
             seconds.for_each(|second| state.check(Duration::from_secs(second), term, has_quorum, Role::Active));
-            [state.leaderless, state.unsettled].map(|gap| gap.map(|gap| (gap.since.as_secs(), gap.is_first)))
+            [state.leaderless, state.unsettled].map(|gap| gap.map(|gap| (gap.since.as_secs(), gap.has_unseen_start)))
         };
         assert_eq!(run(0..2, 0, false), [Some((0, true)); 2]);
         assert_eq!(run(2..20, 1, true)[1], None);
@@ -153,7 +154,11 @@ mod tests {
             ] {
                 state.check(Duration::from_secs(second), 1, has_quorum, role);
             }
-            assert_eq!([state.leaderless.is_some(), state.unsettled.is_some()], [has_gap; 2]);
+            assert_eq!(state.leaderless.is_some(), has_gap);
+            assert_eq!(
+                state.unsettled.map(|gap| gap.since.as_secs()),
+                Some(if has_gap { 0 } else { 23 })
+            );
         }
     }
 }

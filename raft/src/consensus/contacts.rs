@@ -201,6 +201,18 @@ impl Contacts {
         count(Contact::is_faster_voter) * 2 > count(|contact| contact.voter) + usize::from(is_voter)
     }
 
+    /// Returns true if the other voters whose disks have hung for this long keep a leader from reaching a majority.
+    pub(crate) fn is_blocked_by_hung_disks(&self, time: Duration) -> bool {
+        let contacts = self.0.lock();
+        let voters = || contacts.values().filter(|contact| contact.voter);
+        let answering = || voters().filter(|contact| contact.answers());
+        let hung = answering().filter(|contact| contact.pace.has_waited_for_disk(time));
+        let hung = hung.count();
+
+        // The leader is part of the majority.
+        hung > 0 && answering().count() - hung < voters().count().div_ceil(2)
+    }
+
     /// Returns the last probe error of a silent member.
     pub(crate) fn error(&self, node: u64) -> Option<String> {
         let contacts = self.0.lock();

@@ -38,8 +38,8 @@ struct Grant {
     until: Duration,
 }
 
-/// This node's right to serve the mesh. It requires a lease if the mesh has settled voters, and otherwise the *cleared*
-/// flag.
+/// This node's right to serve the mesh. It requires the *cleared* flag, and also a lease if the mesh has settled
+/// voters.
 pub struct MeshLease {
     raft: Raft,
     publisher: Publisher,
@@ -78,14 +78,10 @@ impl MeshLease {
             *grant = Some(new);
         }
         drop(grant);
-        if !voters.is_empty() {
-            // The promises prove contact, so a change to manual fencing causes no pause.
-            self.mark_cleared_to_serve();
-        }
         self.publisher.gate_changes.send_replace(());
     }
 
-    /// Records that this process has checked for a newer term since it started. Manual fencing requires that.
+    /// Records that this process has checked since its start that no other cluster has a newer history.
     pub fn mark_cleared_to_serve(&self) {
         self.publisher.mark_cleared_to_serve();
     }
@@ -135,12 +131,17 @@ impl MeshLease {
             return Ok(());
         }
         state.check_active()?;
-        let (may_serve, otherwise) = match lease_voters(state) {
-            Some(_) => (self.remaining_in(state, raft_term).is_some(), Inactivity::NoLease),
-            None => (self.is_cleared_to_serve(), Inactivity::AwaitsContact),
-        };
-        let may_serve = may_serve || statemachine::is_planted("unchecked-mesh-lease");
-        may_serve.then_some(()).ok_or_else(|| state.not_active(otherwise))
+        if statemachine::is_planted("unchecked-mesh-lease") {
+            return Ok(());
+        }
+
+        if lease_voters(state).is_some() && self.remaining_in(state, raft_term).is_none() {
+            return Err(state.not_active(Inactivity::NoLease));
+        }
+        if !self.is_cleared_to_serve() {
+            return Err(state.not_active(Inactivity::AwaitsContact));
+        }
+        Ok(())
     }
 
     /// Checks that this node leads and may serve, and returns its Raft term. A new leader waits for its first lease.
@@ -207,7 +208,7 @@ impl MeshLease {
     pub(crate) fn needs_clearing(&self) -> bool {
         let view = self.publisher.view();
         let state = view.state();
-        state.mesh.topology().is_some() && state.role() == Role::Active && lease_voters(state).is_none()
+        state.mesh.topology().is_some() && state.role() == Role::Active
     }
 }
 

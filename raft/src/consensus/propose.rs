@@ -2,6 +2,7 @@
 
 mod admit;
 pub(crate) mod group;
+mod stamp;
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use openraft::type_config::alias::ChangeMembershipErrorOf;
 use parking_lot::Mutex;
 use statemachine::clock::MeshClock;
 use statemachine::codec::{self, Format};
-use statemachine::{ApplyOutcome, Entry, NodeId, Proposal, RecordedUnit, Rejection, Request, Revision, Role, Stamp};
+use statemachine::{ApplyOutcome, Entry, NodeId, Proposal, RecordedUnit, Rejection, Request, Revision};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -144,43 +145,6 @@ impl Proposer {
 
     fn in_flight(&self) -> usize {
         self.limits.in_flight.saturating_sub(self.permits.available_permits())
-    }
-
-    /// Returns the leader's current mesh time and wall time.
-    ///
-    /// # Errors
-    /// This node is not the leader.
-    pub(crate) fn stamp(&self) -> Result<Stamp, Error> {
-        let term = match self.raft.as_leader() {
-            Ok(leader) => leader.term(),
-            Err(forward) => return Err(redirect_error(&forward, false)),
-        };
-        let view = self.publisher.view();
-        // A promotion restarts the mesh clock from the last unit's time. Before that, it converged on this cluster's
-        // wall clock.
-        let clock_key = (term, matches!(view.state().role(), Role::Passive | Role::Fenced));
-        let committed_ms = view.state().mesh.stamp().mesh_time_ms;
-        let monotonic_ms = u64::try_from(self.clock.monotonic().as_millis()).unwrap_or(u64::MAX);
-        let wall_ms = self.clock.wall_ms();
-        let mut cached = self.mesh_clock.lock();
-        let (_, clock) = match &mut *cached {
-            Some(cached) if cached.0 == clock_key => cached,
-            other => other.insert((clock_key, MeshClock::take_over(committed_ms, monotonic_ms, wall_ms))),
-        };
-        let mut mesh_time_ms = clock.now(monotonic_ms, wall_ms);
-        if mesh_time_ms < committed_ms {
-            // Entries of earlier leaders were applied since this one took over.
-            *clock = MeshClock::take_over(committed_ms, monotonic_ms, wall_ms);
-            mesh_time_ms = committed_ms;
-        }
-        Ok(Stamp { mesh_time_ms, wall_ms })
-    }
-
-    /// Resumes mesh time from the previous leader as soon as this node leads, so that time without proposals also
-    /// counts.
-    pub(crate) fn take_over_clock(&self) {
-        // Losing leadership is not an error here.
-        self.stamp().ok();
     }
 
     /// Proposes an unstamped entry, forwarding it if another node is the leader.

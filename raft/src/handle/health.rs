@@ -1,6 +1,7 @@
 //! Health of this node, and checkups of other nodes.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
@@ -38,6 +39,12 @@ impl Handle {
         nodes.push((self.node(), self.pace()));
         nodes.retain(|(_, pace)| pace.is_sick());
         nodes
+    }
+
+    /// Returns true if this leader cannot commit, because its own disk or those of too many followers have hung for this
+    /// long. A majority still confirms such a leader, because a confirmation needs no disk.
+    pub fn is_blocked_by_hung_disks(&self, time: Duration) -> bool {
+        self.pace().has_waited_for_disk(time) || self.node.timing.contacts.is_blocked_by_hung_disks(time)
     }
 
     /// Requests the vitals of a node, which may be this one. `revision` selects the digest to report.

@@ -67,6 +67,11 @@ impl Pace {
         Duration::from_millis(if is_late { self.longest_ms } else { 0 })
     }
 
+    /// Returns true if a write of the log has been waiting for at least this long.
+    pub(crate) fn has_waited_for_disk(&self, time: Duration) -> bool {
+        self.bottleneck == Bottleneck::Disk && Duration::from_millis(self.waiting_ms) >= time
+    }
+
     /// Returns true if the node's disk hangs while a majority works.
     pub(crate) fn has_hung_alone(&self) -> bool {
         self.is_outpaced && self.hangs() && self.bottleneck == Bottleneck::Disk

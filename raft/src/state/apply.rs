@@ -6,6 +6,7 @@ use std::time::Duration;
 use openraft::EntryPayload;
 use openraft::entry::RaftEntry;
 use openraft::storage::ApplyResponder;
+use statemachine::clock::LastStamp;
 use statemachine::codec::{self, Format};
 use statemachine::rows::TYPICAL_ROW_COUNT;
 use statemachine::seed::Step;
@@ -16,9 +17,11 @@ use crate::engine::{Batch, Durability, Engine, EngineError, Table};
 use crate::env::Clock;
 use crate::state::generation::{Generation, Generations};
 use crate::state::history::History;
+use crate::state::last_stamp;
 use crate::state::publish::Publisher;
 use crate::state::rows::{CURRENT, CurrentRow, TABLES, engine_table, full_key, generation_range};
 use crate::state::seed_metadata::SeedMetadata;
+use crate::state::view::Published;
 use crate::types::entry::LogEntry;
 use crate::types::{LogId, Reply, StoredMembership, StoredMembershipRow, TypeConfig};
 
@@ -32,6 +35,7 @@ pub(crate) struct Applier {
     pub publisher: Publisher,
     pub state: State,
     pub applied: Option<LogId>,
+    pub last_stamp: LastStamp,
     pub last_snapshot: Option<LogId>,
     pub membership: StoredMembership,
     pub generation: Arc<Generation>,
@@ -91,7 +95,7 @@ impl Applier {
         if self.staging.is_some() {
             return Ok(());
         }
-        let before = (self.state.clone(), self.applied);
+        let before = (self.state.clone(), self.applied, self.last_stamp);
         let mut batch = Batch::with_capacity(items.len() * TYPICAL_ROW_COUNT + 1);
         let mut outcomes = Vec::with_capacity(items.len());
         for (entry, _) in items.iter() {
@@ -105,7 +109,7 @@ impl Applier {
         batch.put(Table::StateMeta, CURRENT, self.current().encode());
         let bytes = batch.bytes();
         if !self.engine.try_write(batch)? {
-            (self.state, self.applied) = before;
+            (self.state, self.applied, self.last_stamp) = before;
             return Ok(());
         }
         self.unflushed_bytes += bytes;
@@ -127,10 +131,19 @@ impl Applier {
         units: Vec<Arc<RecordedUnit>>,
         outcomes: impl IntoIterator<Item = (ApplyResponder<TypeConfig>, Option<ApplyOutcome>)>,
     ) {
-        self.publisher
-            .publish(self.state.clone(), self.applied, self.history(), units);
+        self.publisher.publish(self.published(), units);
         for (responder, outcome) in outcomes {
             responder.send(Reply(outcome));
+        }
+    }
+
+    /// Returns the current state as readers get it.
+    pub(crate) fn published(&self) -> Published {
+        Published {
+            state: self.state.clone(),
+            applied: self.applied,
+            last_stamp: self.last_stamp,
+            history: self.history(),
         }
     }
 
@@ -144,6 +157,12 @@ impl Applier {
                 Some(value) => batch.put(table, key, append_checksum(value)),
                 None => batch.delete(table, key),
             }
+        }
+
+        if let Entry::Cluster(command) = entry {
+            self.last_stamp = last_stamp::of_cluster_command(command.stamp(), &self.state, &*self.clock);
+        } else if applied.outcome.units().next().is_some() {
+            self.last_stamp = last_stamp::of_state(&self.state, &*self.clock);
         }
         applied.outcome
     }
@@ -198,11 +217,9 @@ impl Applier {
                         // Switching to the seeded state reads the rows of earlier entries, so write them first.
                         self.write(std::mem::take(batch))?;
                     }
-                    return Ok(Some(ApplyOutcome::Seed(self.apply_seed_step(
-                        log_id.index,
-                        seed.step,
-                        batch,
-                    )?)));
+                    let outcome = self.apply_seed_step(log_id.index, seed.step, batch)?;
+                    self.last_stamp = last_stamp::of_state(&self.state, &*self.clock);
+                    return Ok(Some(ApplyOutcome::Seed(outcome)));
                 }
                 let units_before = units.len();
                 units.extend(outcome.units().cloned());

@@ -11,6 +11,7 @@ use crate::engine::checksum::append_checksum;
 use crate::engine::{Batch, Durability, EngineError, Table};
 use crate::state::apply::Applier;
 use crate::state::generation::Generation;
+use crate::state::last_stamp;
 use crate::state::load;
 use crate::state::rows::{CURRENT, CurrentRow, full_key};
 use crate::state::seed_metadata::{SeedMetadata, put_staging};
@@ -210,7 +211,7 @@ pub(crate) fn switch_to_snapshot(shared: &StateStore, staged: StagedSnapshot) ->
     applier.last_snapshot = last;
     applier.membership = membership;
     applier.unflushed_bytes = 0;
-    publish(&applier);
+    publish(&mut applier);
     drop(applier);
     shared.generations.retire(&old);
     shared.advance_durable(last);
@@ -218,9 +219,8 @@ pub(crate) fn switch_to_snapshot(shared: &StateStore, staged: StagedSnapshot) ->
     Ok(())
 }
 
-fn publish(applier: &Applier) {
+fn publish(applier: &mut Applier) {
+    applier.last_stamp = last_stamp::of_state(&applier.state, &*applier.clock);
     // Publishes no units. Subscribers detect the gap in revisions, and read it from the view.
-    applier
-        .publisher
-        .publish(applier.state.clone(), applier.applied, applier.history(), Vec::new());
+    applier.publisher.publish(applier.published(), Vec::new());
 }

@@ -18,11 +18,13 @@ use crate::state::apply::{Applier, ApplyItem};
 use crate::state::generation::{Generation, Generations};
 use crate::state::history::History;
 use crate::state::install::{stage_outgoing, switch_to_snapshot};
+use crate::state::last_stamp;
 use crate::state::publish::Publisher;
 use crate::state::seed_metadata::{SeedMetadata, read_staging};
 use crate::state::shared::StateStore;
 use crate::state::snapshot::{Scope, export};
 use crate::state::snapshot_data::{Builder, Content, SnapshotData, StateSnapshot};
+use crate::state::view::Published;
 use crate::state::{Limits, load};
 use crate::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig};
 
@@ -60,12 +62,20 @@ impl StateMachine {
             engine: engine.clone(),
             generation: generation.clone(),
         };
-        let publisher = Publisher::new(state.clone(), applied, history, limits.broadcast);
+        let last_stamp = last_stamp::of_state(&state, &*clock);
+        let published = Published {
+            state: state.clone(),
+            applied,
+            last_stamp,
+            history,
+        };
+        let publisher = Publisher::new(published, limits.broadcast);
         let applier = Applier {
             engine: engine.clone(),
             publisher: publisher.clone(),
             state,
             applied,
+            last_stamp,
             last_snapshot: current.installed.map(LogId::from),
             membership,
             generation,

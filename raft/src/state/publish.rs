@@ -8,9 +8,7 @@ use statemachine::{RecordedUnit, State};
 use tokio::sync::{broadcast, watch};
 
 use crate::runtime::traces::Traces;
-use crate::state::history::History;
 use crate::state::view::{Published, View};
-use crate::types::LogId;
 
 /// Holds the latest view and the channels that readers subscribe to.
 #[derive(Clone)]
@@ -27,14 +25,9 @@ pub(crate) struct Publisher {
 }
 
 impl Publisher {
-    pub(crate) fn new(state: State, applied: Option<LogId>, history: History, capacity: usize) -> Self {
-        let applied_index = applied.map(|id| id.index);
-        let seeded_at = watch::Sender::new(history.seed_metadata.seeded_at);
-        let published = Published {
-            state,
-            applied_index,
-            history,
-        };
+    pub(crate) fn new(published: Published, capacity: usize) -> Self {
+        let applied_index = published.applied.map(|id| id.index);
+        let seeded_at = watch::Sender::new(published.history.seed_metadata.seeded_at);
         Self {
             view: Arc::new(ArcSwap::from_pointee(published)),
             applied: Arc::new(watch::Sender::new(applied_index)),
@@ -47,21 +40,11 @@ impl Publisher {
     }
 
     /// Publishes the state after a batch, then broadcasts the batch's units.
-    pub(crate) fn publish(
-        &self,
-        state: State,
-        applied: Option<LogId>,
-        history: History,
-        units: Vec<Arc<RecordedUnit>>,
-    ) {
-        let applied_index = applied.map(|id| id.index);
-        let seeded_at = history.seed_metadata.seeded_at;
-        let affects_gate = gate_inputs(&self.view.load().state) != gate_inputs(&state);
-        self.view.store(Arc::new(Published {
-            state,
-            applied_index,
-            history,
-        }));
+    pub(crate) fn publish(&self, published: Published, units: Vec<Arc<RecordedUnit>>) {
+        let applied_index = published.applied.map(|id| id.index);
+        let seeded_at = published.history.seed_metadata.seeded_at;
+        let affects_gate = gate_inputs(&self.view.load().state) != gate_inputs(&published.state);
+        self.view.store(Arc::new(published));
         self.seeded_at
             .send_if_modified(|known| std::mem::replace(known, seeded_at) != seeded_at);
         if affects_gate {

@@ -5,6 +5,7 @@ mod replica;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
+use statemachine::clock::LastStamp;
 use statemachine::record::Kind;
 use statemachine::rows::history_key;
 use statemachine::{Position, Record, RecordedUnit, Revision, State};
@@ -13,6 +14,7 @@ use crate::engine::{EngineError, KeyRange, Table};
 use crate::error::Error;
 use crate::state::history::History;
 use crate::state::rows::generation_range;
+use crate::types::LogId;
 
 pub use self::replica::TrailEntry;
 
@@ -27,7 +29,8 @@ pub struct View {
 /// The data published after one apply batch.
 pub(crate) struct Published {
     pub(crate) state: State,
-    pub(crate) applied_index: Option<u64>,
+    pub(crate) applied: Option<LogId>,
+    pub(crate) last_stamp: LastStamp,
     pub(crate) history: History,
 }
 
@@ -53,7 +56,7 @@ impl View {
 
     /// The log index of the last entry this state contains.
     pub fn applied_index(&self) -> Option<u64> {
-        self.inner.applied_index
+        self.inner.applied.map(|id| id.index)
     }
 
     /// Returns the oldest revision whose history is available.

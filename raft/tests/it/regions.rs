@@ -1,6 +1,7 @@
 //! Two clusters of one mesh, in simulated time. The tests carry seeds and units between them.
 
 mod gate;
+mod mesh_time;
 mod offline;
 mod seeding;
 mod tails;

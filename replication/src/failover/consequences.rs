@@ -49,6 +49,21 @@ fn time_of_day(wall_ms: u64, now_ms: u64) -> String {
         .to_string()
 }
 
+/// Returns the length of the pause of leases, or its range if the namespaces have different leases.
+fn describe_pause(mesh: &statemachine::MeshState, lost_lease_ms: Option<u64>) -> String {
+    let terms = Terms::of(mesh.settings());
+    let pause_s = |lease_ms| terms.expiry_ms(lost_lease_ms.unwrap_or(lease_ms)) / 1000;
+    let pauses_s = || mesh.namespaces_after(None).map(|one| pause_s(mesh.lease_ms_of(one)));
+
+    let shortest_s = pauses_s().min().unwrap_or(pause_s(terms.lease_ms));
+    match pauses_s().max() {
+        Some(longest_s) if longest_s > shortest_s => {
+            format!("{shortest_s} to {longest_s} s, by their namespace's lease")
+        }
+        Some(_) | None => format!("{shortest_s} s"),
+    }
+}
+
 impl Failover {
     /// Returns the longest lease that peers may hold, in ms, if the candidate's settings do not bound it.
     ///
@@ -114,14 +129,13 @@ impl Failover {
                 ));
             }
         }
-        let terms = Terms::of(mesh.settings());
         let approvals = match mesh.pending_approval_count() {
             0 => String::new(),
             pending => format!("{} and ", format_count(pending, "approval")),
         };
-        let pause_s = terms.expiry_ms(lost_lease_ms.unwrap_or(terms.lease_ms)) / 1000;
+        let pause = describe_pause(mesh, lost_lease_ms);
         assessment.add_note(format!(
-            "peers start no shard for {pause_s} s; {approvals}all browser sessions end"
+            "peers start no shard for {pause}; {approvals}all browser sessions end"
         ));
         let voters = voter_config(state);
         if !voters.is_empty() && (candidacy.authority == Authority::Override || voters.sets().any(|set| set.len() <= 2))

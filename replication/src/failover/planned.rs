@@ -172,7 +172,9 @@ impl Failover {
                 Ok(Response::Reach { role, .. }) => {
                     return Err(format!("cannot hand over to {to}: it is {}", role.as_str()));
                 }
-                Ok(Response::Probe(_) | Response::Inspect(_) | Response::Hearing(_)) => unexpected_response(&party),
+                Ok(Response::Probe(_) | Response::Inspect(_) | Response::Hearing(_) | Response::ReachesVoters(_)) => {
+                    unexpected_response(&party)
+                }
                 Err(why) => why,
             };
             sleep_until(pause_end).await;

@@ -189,7 +189,7 @@ impl Failover {
                 // A cluster that was just seeded again lifts its fence after its next fetch.
                 Ok(Response::Inspect(readiness)) if readiness.cluster.role == Role::Fenced && may_retry => {}
                 Ok(Response::Inspect(readiness)) => return Ok((readiness, sent_ms..=self.ctx.clock.wall_ms())),
-                Ok(Response::Probe(_) | Response::Reach { .. } | Response::Hearing(_)) => {
+                Ok(Response::Probe(_) | Response::Reach { .. } | Response::Hearing(_) | Response::ReachesVoters(_)) => {
                     return Err(unexpected_response(&party));
                 }
                 Err(_) if may_retry => {}

@@ -190,7 +190,9 @@ impl Observer<'_> {
     fn fencing_note(&self) -> Option<String> {
         let (voters, wanted) = (voter_config(self.state), self.state.mesh.wanted_voters());
         let (note, concerned) = if self.state.role() == Role::Active && !self.failover.ctx.raft.may_serve() {
-            let note = if voters.current.is_empty() {
+            let note = if self.failover.fencing.cannot_commit() {
+                "this cluster does not renew its lease, because its disks hang"
+            } else if voters.current.is_empty() {
                 "this cluster has reached no other since it started"
             } else {
                 "this cluster holds no lease"

@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use raft::Error;
-use statemachine::cluster::{self, FenceCause};
+use statemachine::cluster::FenceCause;
 use statemachine::record::{ClusterPhase, Voter};
-use statemachine::{ChangeVoters, Command, Reclaim, Role, SettleVoters, Stamp, State, TimelineId};
+use statemachine::{ChangeVoters, Command, Reclaim, Revision, Role, SettleVoters, State, Term, TimelineId};
 use tokio::time::sleep;
 
 use super::{Fencing, Session, has_majority, step_deadline, voter_config};
@@ -17,8 +17,22 @@ const ATTEMPT_PAUSE: Duration = Duration::from_millis(500);
 /// The lease that must be left under the new voters before a change proceeds.
 const LEASE_MARGIN: Duration = Duration::from_secs(2);
 
+/// A history that another party knows, and that the active cluster lacks.
+struct Outdated {
+    term: Term,
+    /// The last revision of that history, or 0 if only its term is known.
+    revision: Revision,
+    cause: FenceCause,
+}
+
+impl Outdated {
+    fn is_known_to(&self, state: &State) -> bool {
+        (self.term, self.revision) <= (state.mesh.term(), state.mesh.position().revision)
+    }
+}
+
 impl Fencing {
-    /// Fences an active cluster that has been superseded. Otherwise marks it as cleared to serve.
+    /// Fences an active cluster whose history is outdated. Otherwise marks it as cleared to serve.
     pub(super) async fn guard_role(&self, parties: &BTreeSet<Voter>) {
         let mut probed = self.probed.subscribe();
         loop {
@@ -34,34 +48,28 @@ impl Fencing {
             if !lease.is_cleared_to_serve() && self.read_session(may_clear) == Some(true) {
                 lease.mark_cleared_to_serve();
             }
-            if let Err(error) = self.fence_if_superseded().await {
+            if let Err(error) = self.fence_if_outdated().await {
                 tracing::warn!(%error, "cannot fence this cluster yet");
             }
             probed.changed().await.ok();
         }
     }
 
-    async fn fence_if_superseded(&self) -> Result<(), Error> {
-        let successor = |session: &Session, state: &State, _| {
-            let term = session.elector.ballot.known.term;
-            let is_superseded = state.role() == Role::Active && term > state.mesh.term();
-            Some((term, session.elector.active.clone().filter(|_| is_superseded)?))
-        };
-        let Some((term, by)) = self.read_session(successor).flatten() else {
+    async fn fence_if_outdated(&self) -> Result<(), Error> {
+        let find = |session: &Session, state: &State, _| reason_to_fence(session, state);
+        let Some(suspected) = self.read_session(find).flatten() else {
             return Ok(());
         };
-        // The newer term may be this cluster's own hand-over, committed but not yet applied on this node.
+
+        // The newer history may be this cluster's own, committed but not yet applied on this node.
         self.confirm_leadership(step_deadline()).await?;
-        if self.ctx.raft.view().state().mesh.term() < term {
-            tracing::warn!(%term, %by, "another cluster has taken over: fencing this cluster");
-            let fence = cluster::Command::Fence {
-                stamp: Stamp::default(),
-                term,
-                cause: FenceCause::Superseded { by },
-            };
-            self.ctx.raft.propose_cluster(fence, step_deadline()).await?;
+        if suspected.is_known_to(self.ctx.raft.view().state()) {
+            return Ok(());
         }
-        Ok(())
+
+        let Outdated { term, cause, .. } = suspected;
+        tracing::warn!(%term, ?cause, "the other regions know a newer history: fencing this cluster");
+        self.ctx.fence(term, cause, step_deadline()).await
     }
 
     /// Keeps the active cluster's voters equal to the wanted ones, and its epoch above their votes.
@@ -69,6 +77,11 @@ impl Fencing {
         let mut probed = self.probed.subscribe();
         loop {
             probed.changed().await.ok();
+            // A reclaim needs no lease, and would continue a history that may have been rolled back.
+            if !self.ctx.raft.mesh_lease().is_cleared_to_serve() {
+                continue;
+            }
+
             let change = self.read_session(|session, state, now| self.next_change(session, state, now));
             let result = if let Some(command) = change.flatten() {
                 self.ctx.propose("fencing", command, step_deadline()).await.map(drop)
@@ -129,14 +142,37 @@ impl Fencing {
     }
 }
 
-/// Returns true if no other cluster exists, or if a whole round of probes showed no newer term.
+/// Returns the evidence that another cluster has replaced this active one, or that its disks were rolled back.
+fn reason_to_fence(session: &Session, state: &State) -> Option<Outdated> {
+    if state.role() != Role::Active {
+        return None;
+    }
+
+    let reported = session.contacts.values().filter_map(|contact| {
+        let report = contact.reply.as_ref()?.0.cluster.as_ref()?;
+        Some((report.claim.term, report.position.revision))
+    });
+    let (term, revision) = reported.fold((session.elector.ballot.known.term, Revision(0)), Ord::max);
+
+    // Only the active cluster of a term adds to it. If that is this cluster, it has lost its own writes.
+    let writer = session.elector.active.clone()?;
+    let cause = if state.cluster.cluster() == Some(&writer) {
+        FenceCause::RolledBack
+    } else {
+        FenceCause::Superseded { by: writer }
+    };
+    let outdated = Outdated { term, revision, cause };
+    (!outdated.is_known_to(state)).then_some(outdated)
+}
+
+/// Returns true if no other cluster exists, or if a whole round of probes showed no newer history.
 ///
 /// The round needs a reply, unless all other clusters are in maintenance.
 fn is_unchallenged(session: &Session, state: &State, parties: &BTreeSet<Voter>) -> bool {
     let is_finished = parties.iter().all(|party| session.contacts.contains_key(party));
     let mut replies = session.contacts.values().filter_map(|contact| contact.reply.as_ref());
     let has_reply = replies.any(|(reply, _)| reply.cluster.is_some() || reply.voter.informed);
-    let is_newest = session.elector.ballot.known.term == state.mesh.term();
+    let is_newest = session.elector.ballot.known.term == state.mesh.term() && reason_to_fence(session, state).is_none();
     let needs_reply = parties.iter().any(|party| match party {
         Voter::Cluster(id) => state
             .mesh

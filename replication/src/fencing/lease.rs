@@ -40,14 +40,19 @@ impl Session {
 impl Fencing {
     /// Returns true if this cluster should ask a party for a promise.
     ///
-    /// A cluster that gets no replies from a majority stops asking. Its requests may still arrive, and would then
-    /// block a takeover without ever giving it a lease.
+    /// Every promise blocks a takeover, so a cluster stops asking if it cannot use them. That is so if it cannot commit,
+    /// or if it gets no replies from a majority: its requests may still arrive, without ever giving it a lease.
     pub(super) fn wants_promise(&self, party: &Voter, session: &Session, state: &State, now: Duration) -> bool {
         let voters = voter_config(state);
         let is_voter = voters.sets().any(|set| set.contains(party)) || state.mesh.wanted_voters().contains(party);
         let responds = |voter: &Voter| *voter == self.own_voter() || session.recent_reply(voter, now).is_some();
         let may_get_quorum = now < session.started + LEASE || voters.sets().all(|set| has_majority(set, responds));
-        state.role() == Role::Active && is_voter && may_get_quorum
+        state.role() == Role::Active && is_voter && may_get_quorum && !self.cannot_commit()
+    }
+
+    /// Returns true if hung disks have kept this leader from committing for a whole lease. A shorter stall may pass.
+    pub fn cannot_commit(&self) -> bool {
+        self.ctx.raft.is_blocked_by_hung_disks(LEASE)
     }
 
     /// Computes the lease from the recorded promises, and passes it to the Raft layer.

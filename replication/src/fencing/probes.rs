@@ -72,9 +72,7 @@ impl Fencing {
                 .await
                 .and_then(|response| match response {
                     Response::Probe(reply) => Ok(*reply),
-                    Response::Inspect(_) | Response::Reach { .. } | Response::Hearing(_) => {
-                        Err(unexpected_response(party))
-                    }
+                    _ => Err(unexpected_response(party)),
                 });
         let parties = self.probe_targets();
         let recorded = self.in_session(raft_term, |session, state, now| {

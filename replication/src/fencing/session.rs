@@ -70,7 +70,7 @@ pub(crate) fn is_recovered(state: &State) -> bool {
     state
         .cluster
         .fence()
-        .is_some_and(|fence| fence.cause == FenceCause::Recovered)
+        .is_some_and(|fence| fence.cause.has_lost_history())
 }
 
 impl Session {

@@ -61,7 +61,11 @@ impl Builder<'_> {
             return Some(self.advise_on_outage());
         }
         if let Some(id) = self.unleased_active() {
-            return Some(Advice::ask(id));
+            // A cluster that responds may have stopped renewing, as it does if its disks hang.
+            return Some(match self.failover.emergency {
+                Emergency::Fenced => self.advise_on_outage(),
+                _ => Advice::ask(id),
+            });
         }
         if self.mesh().failover().is_some() {
             return Some(Advice::run(WATCH));

@@ -114,7 +114,7 @@ impl Stream {
             },
             None => (now, self.ctx.clock.wall_ms()),
         };
-        // An earlier leader committed it. Mesh time is unsuitable here: it slews, and skips time without a leader.
+        // An earlier leader committed it. Mesh time is unsuitable here: it slews, and skips outages.
         let unit = view.unit(revision.next().max(view.oldest())).ok().flatten();
         let before_ms = unit.map_or(0, |unit| began_wall_ms.saturating_sub(unit.unit.stamp.wall_ms));
         now.since(began) + Duration::from_millis(before_ms)

@@ -146,10 +146,10 @@ impl Stream {
             DiskPressure::None => return None,
         };
         let is_due = if hold.is_some() {
-            // A longer `presence.lease` applies only once every hold has passed the change.
-            let changed = view.state().mesh.config().map(|config| config.meta.changed.revision);
-            let passes_settings = held.is_some() && held < changed && changed <= hold;
-            passes_settings || self.is_renewal_due(view, enrolled)
+            // A longer lease applies only once every hold has passed the change.
+            let changed = view.state().mesh.last_lease_change();
+            let passes_change = held.is_some() && held < changed && changed <= hold;
+            passes_change || self.is_renewal_due(view, enrolled)
         } else {
             held.is_some()
         };

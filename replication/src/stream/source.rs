@@ -4,8 +4,9 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use raft::{Error, View};
+use statemachine::cluster::FenceCause;
 use statemachine::codec::{self, Format};
-use statemachine::{ClusterId, Revision, Role};
+use statemachine::{ClusterId, MeshState, Revision, Role};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::lag::Moment;
@@ -23,6 +24,8 @@ const UNITS_MAX: usize = 8192;
 enum Relation {
     Prefix,
     Ahead,
+    /// The two have different units in the source's present term. The source has lost those of the follower.
+    Forked,
     NeedsSeed(SeedCause),
 }
 
@@ -46,10 +49,17 @@ fn compare_histories(view: &View, fetch: &Fetch) -> Result<Relation, Error> {
             has,
             oldest: view.oldest(),
         }),
+        Some(own) if own.chain != fetch.chain && follows_present_term(mesh, fetch) => Relation::Forked,
         Some(own) if own.chain != fetch.chain => Relation::NeedsSeed(SeedCause::Diverged),
         Some(own) if own.digest != fetch.digest => Relation::NeedsSeed(SeedCause::Digest(has)),
         Some(_) => Relation::Prefix,
     })
+}
+
+/// Returns true if the follower got its last unit from this mesh's active cluster, in the present term. A fenced
+/// follower, which asks for a confirmation, may have written that unit itself.
+fn follows_present_term(mesh: &MeshState, fetch: &Fetch) -> bool {
+    mesh.is_replicated() && fetch.term == mesh.term() && !fetch.confirm
 }
 
 /// Returns the last revision that the follower shares with this history, or 0 if its timeline is unknown here.
@@ -96,7 +106,10 @@ impl Stream {
             return Err(Error::NotLeader { leader: status.leader });
         }
         let active = leads && view.state().role() == Role::Active;
-        if active && relation != Relation::Ahead {
+        if active && relation == Relation::Forked {
+            tracing::error!(cluster = %from, "another cluster has writes that this one has lost: fencing this cluster");
+            self.ctx.fence(fetch.term, FenceCause::RolledBack, deadline).await?;
+        } else if active && relation != Relation::Ahead {
             if let Err(refusal) = self.enroll_once(from, &fetch.endpoints, deadline).await? {
                 return Ok(wire::Response::Refused(refusal));
             }
@@ -111,7 +124,9 @@ impl Stream {
                 }
                 self.read_units(from, &fetch, received, deadline).await?
             }
-            Relation::Prefix | Relation::Ahead | Relation::NeedsSeed(_) => redirect_to_active(&view)?,
+            Relation::Prefix | Relation::Ahead | Relation::Forked | Relation::NeedsSeed(_) => {
+                redirect_to_active(&view)?
+            }
         };
         Ok(wire::Response::Stream(response))
     }

@@ -1,7 +1,7 @@
 //! Keeps a hand-over from activating this cluster after an emergency promotion has superseded it.
 
-use statemachine::cluster::{self, FenceCause};
-use statemachine::{ClusterId, Epoch, Event, Outcome, Stamp, Term, Unit};
+use statemachine::cluster::FenceCause;
+use statemachine::{ClusterId, Epoch, Event, Outcome, Term, Unit};
 use tokio::time::Instant;
 
 use super::follower::Failure;
@@ -44,12 +44,7 @@ impl Stream {
             )));
         };
         tracing::warn!(%term, %by, "the hand-over to this cluster is superseded: fencing this cluster");
-        let fence = cluster::Command::Fence {
-            stamp: Stamp::default(),
-            term,
-            cause: FenceCause::Superseded { by },
-        };
-        self.ctx.raft.propose_cluster(fence, deadline).await?;
+        self.ctx.fence(term, FenceCause::Superseded { by }, deadline).await?;
         Ok(())
     }
 }

@@ -17,6 +17,8 @@ pub(crate) enum Request {
     Reach(Position),
     /// Asks a voter for its [`Hearing`]. Since feature level 5.
     Hearing,
+    /// A leader asks a follower of its own cluster to call the voters. Since 0.5.0.
+    TryVoters,
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
@@ -29,6 +31,8 @@ pub(crate) enum Response {
         digest: Option<Hash>,
     },
     Hearing(Hearing),
+    /// True if a majority of the voters has responded to the follower.
+    ReachesVoters(bool),
 }
 
 /// A voter's last news of the active cluster, for an automatic failover.

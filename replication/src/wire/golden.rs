@@ -154,5 +154,7 @@ fn frames_keep_their_encoding() {
         votes: true,
         obstacle: Some("x".into()),
     })));
+    text += &line(Request::Fencing(fencing::Request::TryVoters));
+    text += &line(Response::Fencing(fencing::Response::ReachesVoters(true)));
     assert!(text == include_str!("golden.txt"), "the encoding changed to:\n{text}");
 }

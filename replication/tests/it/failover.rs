@@ -1,8 +1,10 @@
 //! Fencing and failover between clusters with real consensus. All times are simulated.
 
 mod emergency;
+mod half_broken;
 mod planned;
 mod restored;
+mod rolled_back;
 mod voters;
 
 use meshkit_replication::failover::{Assessment, TakeOver};

@@ -2,6 +2,7 @@
 //!
 //! Each cluster is one log, and each voter runs the product's own `Ballot`. The model checks that at most one cluster
 //! serves, that none serves a replaced history, and that a connected majority serves again without an operator.
+//! A cluster that notices a rollback of its disks fences itself as a recovered one does, so `recover` stands for both.
 //! `MESHKIT_MODEL=large` adds larger sizes, which take minutes. `--nocapture` prints sizes and counterexamples.
 #![allow(clippy::print_stdout)]
 

@@ -54,7 +54,7 @@ impl Clock for TestClock {
 
 #[derive(Default)]
 pub struct Wires {
-    listeners: BTreeMap<String, (ClusterId, Handle)>,
+    listeners: BTreeMap<String, (ClusterId, NodeId, Handle)>,
     /// Clusters whose packets to and from other clusters are dropped.
     isolated: BTreeSet<ClusterId>,
     /// The number of further responses in which a bit of this text is flipped.
@@ -63,10 +63,14 @@ pub struct Wires {
     pub message_bytes_max: Option<usize>,
     /// True if the link has no delay.
     pub instant: bool,
+    /// Calls to this cluster take so much longer.
+    pub extra_delay_to: Option<(ClusterId, Duration)>,
     /// Each entry changes this digest in one response that carries it.
     pub wrong_digests: Vec<Hash>,
     /// Directions in which packets are dropped. The witness is `w`.
     pub cuts: BTreeSet<(ClusterId, ClusterId)>,
+    /// Nodes whose packets to and from other clusters and the witness are dropped.
+    pub cut_nodes: BTreeSet<(ClusterId, NodeId)>,
     pub witnesses: BTreeMap<String, Witness>,
     /// True if nodes that start from now on have equal wall clocks.
     pub synchronized: bool,
@@ -98,6 +102,7 @@ impl Port {
     async fn round_trip(&self, far: &ClusterId, serve: impl Future<Output = Bytes>) -> Bytes {
         let pass = |direction| async move {
             self.travel(far).await;
+            self.drop_if_cut(far, (self.own.cluster.clone(), self.own.node)).await;
             if self.wires.lock().cuts.contains(&direction) {
                 std::future::pending().await
             }
@@ -106,6 +111,13 @@ impl Port {
         let response = serve.await;
         pass((far.clone(), self.own.cluster.clone())).await;
         response
+    }
+
+    /// Never returns if a call between clusters begins or ends at a node that is cut off.
+    async fn drop_if_cut(&self, far: &ClusterId, node: (ClusterId, NodeId)) {
+        if *far != self.own.cluster && self.wires.lock().cut_nodes.contains(&node) {
+            std::future::pending().await
+        }
     }
 
     async fn drop_if_too_large(&self, message: &[u8]) {
@@ -147,11 +159,16 @@ impl Link for Port {
                     .await);
             }
             let listener = self.wires.lock().listeners.get(&to.address).cloned();
-            let Some((far, handle)) = listener else {
+            let Some((far, node, handle)) = listener else {
                 return std::future::pending().await;
             };
             assert!([ExpectedIdentity::AnyCluster, ExpectedIdentity::Cluster(far.clone())].contains(&to.expect));
             let serve = async {
+                let extra_delay = self.wires.lock().extra_delay_to.clone();
+                if let Some((_, delay)) = extra_delay.filter(|(cluster, _)| *cluster == far) {
+                    sleep(delay).await;
+                }
+                self.drop_if_cut(&far, (far.clone(), node)).await;
                 self.drop_if_too_large(&payload).await;
                 handle.exchange(&self.own, payload, deadline).await
             };
@@ -342,7 +359,7 @@ impl World {
         self.wires
             .lock()
             .listeners
-            .insert(endpoint(name, node).api, (id(name), running.handle()));
+            .insert(endpoint(name, node).api, (id(name), NodeId(node), running.handle()));
         self.nodes.insert(
             (name, node),
             Node {
@@ -383,6 +400,7 @@ impl World {
     pub fn heal(&self) {
         self.wires.lock().isolated.clear();
         self.wires.lock().cuts.clear();
+        self.wires.lock().cut_nodes.clear();
     }
 
     fn find_leader(&self, name: &str) -> Option<&Node> {

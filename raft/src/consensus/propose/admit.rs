@@ -18,8 +18,9 @@ impl Proposer {
             Ok(gate) => gate,
             Err(rejection) => return Ok(self.refuse(rejection)),
         };
+        let stamp = self.command_stamp(deadline).await?;
         let reached = self.check_level_reached(&request.command);
-        let entry = Entry::Command(Box::new(request.stamp(self.command_stamp()?)));
+        let entry = Entry::Command(Box::new(request.stamp(stamp)));
         if let Err(rejection) = reached.and_then(|()| self.check_level_known(&entry)) {
             return Ok(self.refuse(rejection));
         }
@@ -36,7 +37,7 @@ impl Proposer {
             Ok(gate) => gate,
             Err(rejection) => return Ok(self.refuse(rejection)),
         };
-        let stamp = self.command_stamp()?;
+        let stamp = self.command_stamp(deadline).await?;
         for item in &mut batch.entries {
             if let BatchItem::Command(proposal) = item {
                 if let Err(rejection) = self.check_level_reached(&proposal.command) {
@@ -73,7 +74,7 @@ impl Proposer {
         mut command: cluster::Command,
         deadline: Instant,
     ) -> Result<Committed, Error> {
-        *command.stamp_mut() = self.stamp()?;
+        *command.stamp_mut() = self.stamp_for_proposal(deadline).await?;
         // A cluster that waits for its seed has no feature level yet.
         let current = self.publisher.view().state().mesh.mesh().map(|mesh| mesh.feature_level);
         match check_level(command.level(), current.unwrap_or_else(|| self.lowest_level()).max(1)) {
@@ -89,10 +90,12 @@ impl Proposer {
     }
 
     /// Returns the stamp for a mesh command. A promotion continues from the last unit's time, so nothing expires early.
-    fn command_stamp(&self) -> Result<Stamp, Error> {
+    async fn command_stamp(&self, deadline: Instant) -> Result<Stamp, Error> {
+        // The role is read first. If a promotion commits in between, the time of the passive clock is not used.
+        let was_standby = matches!(self.publisher.view().state().role(), Role::Passive | Role::Fenced);
+        let mut stamp = self.stamp_for_proposal(deadline).await?;
         let view = self.publisher.view();
-        let mut stamp = self.stamp()?;
-        if matches!(view.state().role(), Role::Passive | Role::Fenced) {
+        if was_standby || matches!(view.state().role(), Role::Passive | Role::Fenced) {
             stamp.mesh_time_ms = view.state().mesh.stamp().mesh_time_ms;
         }
         Ok(stamp)
