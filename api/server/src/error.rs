@@ -8,7 +8,7 @@ use proto::{
     methods::Scope,
     v1::{self, Problem, problem},
 };
-use statemachine::Rejection;
+use statemachine::{Rejection, ServiceId};
 
 pub use self::membership::{RULES, node_removed_error};
 
@@ -34,6 +34,15 @@ pub struct Error {
     replayed: bool,
     /// True if the failed change may have been applied, or may still be.
     uncertain: bool,
+    /// Set if the error refuses a service's genuine credential, which has expired or is revoked. It is not sent.
+    pub(crate) former_credential: Option<Box<FormerCredential>>,
+}
+
+/// The holder of a credential whose signature is valid, but which no longer lets it join its service.
+#[derive(Debug, Clone, PartialEq)]
+pub(crate) struct FormerCredential {
+    pub(crate) subject: String,
+    pub(crate) service: ServiceId,
 }
 
 impl Error {
@@ -55,6 +64,7 @@ impl Error {
             problem: Box::new(problem),
             replayed: false,
             uncertain: false,
+            former_credential: None,
         }
     }
 

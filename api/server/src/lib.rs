@@ -27,7 +27,7 @@
 //! | 8. Service | `services/` | implements the RPC with `read/` or `mutate/` |
 //! | 9. Respond | `pipeline/mod.rs` | turns an [`Error`] into a response and writes the access log |
 //!
-//! Calls between clusters leave this path after stage 2, for `pipeline/link.rs`.
+//! Calls between clusters leave this path after stage 2, for `pipeline/link.rs` or `pipeline/credentials.rs`.
 //!
 //! # Layers
 //!

@@ -1,5 +1,6 @@
 //! Interfaces through which the server uses the rest of the node, apart from consensus.
 
+mod credentials;
 mod replication;
 
 use std::{
@@ -12,17 +13,21 @@ use std::{
 use api_quic::quinn;
 use futures::future::BoxFuture;
 use raft::env::ConnInfo;
+use serving::Live;
 use statemachine::{
     MeshState, NamespaceId, NodeId, PeerId, Refusal, Rejection,
     load::{HeatMap, Loads, Snapshots},
     plan::shard_troubles::Trouble,
-    presence::{HeartbeatState, MassSilence, PeerAhead, PeersAhead, ReplicatedHealth, Report},
+    presence::{HeartbeatState, MassSilence, PeerAhead, PeersAhead, ReplicatedHealth, Report, Reports, RequestCounts},
     rebalance::control::Explanation,
     record::PlanBody,
-    serving::Live,
 };
 use tokio::time::Instant;
 
+pub use self::credentials::{
+    CREDENTIALS_PATH, CREDENTIALS_REQUEST_BYTES_MAX, Credential, Credentials, CredentialsCaller, FailedReload,
+    Inventory, Presented,
+};
 pub use self::replication::{Assessment, FailoverTarget, LinkSender, Replication, Reply, TakeOver};
 
 /// Accepts QUIC connections, for HTTP/3. A node in a simulation has none.
@@ -84,8 +89,8 @@ pub trait Presence: Send + Sync + 'static {
     /// Returns true if every lease of the peer ends before a successor that joins at `now_ms` of mesh time can get one.
     fn lease_expired(&self, peer: &PeerId, known: ReplicatedHealth, now_ms: u64) -> bool;
 
-    /// Returns true if this node leads during the pause of leases.
-    fn are_leases_paused(&self) -> bool;
+    /// Returns true if this node leads during a service's pause of leases.
+    fn are_leases_paused(&self, service: &str) -> bool;
 
     /// Returns the last heartbeat of each of these peers, in the same order.
     fn heard(&self, peers: &[PeerId]) -> Vec<Option<HeartbeatState>>;
@@ -98,6 +103,12 @@ pub trait Presence: Send + Sync + 'static {
 
     /// Returns the shards that fail on their peers or crash them. Empty unless this node leads.
     fn troubles(&self) -> Vec<Trouble>;
+
+    /// Returns the latest heartbeat of every peer. Empty unless this node leads.
+    fn reports(&self) -> Reports;
+
+    /// Adds the requests that a proxy of a service has counted. `keys` are the proxy's key rules.
+    fn record_proxy_requests(&self, service: &str, counts: RequestCounts, keys: Vec<String>, wall_ms: u64);
 
     /// Returns the latest observations of outages and requests, if this node leads.
     fn live(&self) -> Option<Arc<Live>>;
@@ -112,7 +123,7 @@ pub struct HeartbeatLease {
     pub keeping_ms: u64,
     /// The delay until the next heartbeat, in ms.
     pub next_ms: u64,
-    /// The time after which any lease has expired, in ms, even one that was granted under earlier settings.
+    /// The time after which any lease of the peer has expired, in ms, even one that was granted under earlier settings.
     pub longest_expiry_ms: u64,
 }
 
@@ -183,6 +194,11 @@ pub trait NodeFacts: Send + Sync + 'static {
     /// Returns the hex SHA-256 of each trusted CA certificate. Empty if the node has none, as in a simulation.
     fn authorities(&self) -> Vec<String> {
         Vec::new()
+    }
+
+    /// Returns the credentials that expire, or `None` if the node has no certificate, as in a simulation.
+    fn credentials(&self) -> Option<Arc<dyn Credentials>> {
+        None
     }
 
     /// Returns the node's diagnostics interface, or `None` if it has none, as in a simulation.

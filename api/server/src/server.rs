@@ -111,6 +111,7 @@ impl Server {
             operations,
             permits: PermitPools::new(limits),
             rate_limiter: RateLimiter::new(limits),
+            refusal_reports: Default::default(),
             backups: Arc::new(Semaphore::new(limits.backups_max)),
             stop: stop.clone(),
             aborted,

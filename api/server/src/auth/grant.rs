@@ -3,7 +3,9 @@
 use proto::methods::Scope;
 use statemachine::{LIMITED_SCOPES_MAX, MeshId, PeerId, ServiceId};
 
-use super::{Principal, Proof, identity::service_identity, limited::LimitedScope, peer_identity};
+use super::{
+    Principal, Proof, identity::service_identity, limited::LimitedScope, peer_identity, principal::BACKUP_SCOPE,
+};
 use crate::limits::permits::PermitHolder;
 
 impl<'a> From<&'a Principal> for PermitHolder<'a> {
@@ -22,6 +24,7 @@ impl<'a> From<&'a Principal> for PermitHolder<'a> {
 pub fn check_scope(word: &str) -> Result<(), String> {
     match Scope::parse(word) {
         Some(_) => Ok(()),
+        None if word == BACKUP_SCOPE => Ok(()),
         None => LimitedScope::parse(word).map(drop),
     }
 }
@@ -37,6 +40,8 @@ pub(super) struct Grant {
     peer: Option<PeerId>,
     /// The service that the caller may join.
     service: Option<ServiceId>,
+    /// True with `mesh.backup`.
+    has_backup_scope: bool,
 }
 
 impl Grant {
@@ -70,6 +75,7 @@ impl Grant {
                 scope @ Some(Scope::Read | Scope::Observe | Scope::Operate | Scope::Admin) => {
                     grant.scope = grant.scope.max(scope);
                 }
+                None if word == BACKUP_SCOPE => grant.has_backup_scope = true,
                 None => grant.limited.extend(LimitedScope::parse(word).ok()),
             }
         }
@@ -103,6 +109,7 @@ impl Grant {
             limited: self.limited,
             peer: self.peer,
             service: self.service,
+            has_backup_scope: self.has_backup_scope,
             issued_s,
             expires_s,
             ..Principal::new(subject, proof)

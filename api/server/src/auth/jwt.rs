@@ -67,7 +67,10 @@ impl Verifier {
         if !token.has_audience(self.mesh.as_str()) {
             return Err(unauthenticated("the token is for another mesh"));
         }
-        let Lifetime { issued_s, end_s } = token.lifetime(self.leeway_s, now_s)?;
+        token.principal_at(self.leeway_s, now_s, |lifetime| self.principal(token, lifetime))
+    }
+
+    fn principal(&self, token: &Token<'_>, Lifetime { issued_s, end_s }: Lifetime) -> Result<Principal, Error> {
         let subject = token.subject();
         check_subject(subject)?;
         let grant = Grant::resolve(&self.mesh, subject, token.scope_words()).map_err(unauthenticated)?;

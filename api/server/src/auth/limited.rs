@@ -48,7 +48,7 @@ impl LimitedScope {
             }
             None => {
                 return Err(refuse(
-                    "use mesh.read, mesh.observe, mesh.operate, mesh.admin, mesh.join or mesh.peer",
+                    "use mesh.read, mesh.observe, mesh.operate, mesh.admin, mesh.backup, mesh.join or mesh.peer",
                 ));
             }
         };

@@ -13,6 +13,7 @@ mod config;
 pub(crate) mod forwarded;
 mod grant;
 mod identity;
+pub(crate) mod in_use;
 mod jwks;
 mod jwt;
 mod limited;
@@ -38,6 +39,7 @@ use proto::{codes::Code, methods::Scope};
 use raft::env::{ConnInfo, PeerIdentity};
 use statemachine::{ClusterId, MeshId};
 
+pub(crate) use self::principal::BACKUP_SCOPE;
 pub use self::{
     binding::{Binding, InvalidBinding},
     carried::ClientCertificates,
@@ -48,8 +50,8 @@ pub use self::{
     principal::{Principal, Proof},
     provider::{ProviderConfig, ProviderGrant},
 };
-use self::{provider::Provider, rule_id::RuleId, token::Token};
-use crate::Error;
+use self::{in_use::CredentialsInUse, provider::Provider, rule_id::RuleId, token::Token};
+use crate::{Error, ports::Credential};
 
 /// Authenticates callers. A server has one, and its configuration can be replaced at runtime.
 pub struct Authenticator {
@@ -57,6 +59,7 @@ pub struct Authenticator {
     cluster: ClusterId,
     rules: ArcSwap<Rules>,
     clients: OnceLock<Arc<dyn ClientCertificates>>,
+    in_use: CredentialsInUse,
 }
 
 /// One authentication configuration, with the cache of tokens verified under it.
@@ -83,6 +86,7 @@ impl Authenticator {
             cluster,
             rules: ArcSwap::from_pointee(rules),
             clients: OnceLock::new(),
+            in_use: CredentialsInUse::default(),
         })
     }
 
@@ -122,6 +126,25 @@ impl Authenticator {
         }
         let identity = node_identity(&certificate.uri)?;
         (identity.mesh == self.mesh).then_some(identity)
+    }
+
+    /// Returns true if a connection comes from `meshkit-node certs renew-all`, with a valid certificate.
+    pub(crate) fn is_renewer(&self, conn: &ConnInfo, now_s: u64) -> bool {
+        conn.identity.as_ref().is_some_and(|certificate| {
+            let is_valid = !certificate.has_expired(now_s) && !certificate.status.is_revoked();
+            is_valid && certificate.uri == format!("spiffe://{}/renewer", self.mesh)
+        })
+    }
+
+    /// Notes that an accepted caller still uses its credential.
+    pub(crate) fn note_use(&self, principal: &Principal, now_s: u64) {
+        self.in_use.note(principal, now_s);
+    }
+
+    /// Returns the tokens and client certificates that callers have lately presented to this node.
+    #[must_use]
+    pub fn credentials_in_use(&self, now_s: u64) -> Vec<Credential> {
+        self.in_use.list(now_s)
     }
 
     /// Returns true if the request has a token whose verification result is not cached.

@@ -6,7 +6,7 @@ use aws_lc_rs::constant_time::verify_slices_are_equal;
 use base64::{Engine, prelude::BASE64_URL_SAFE_NO_PAD};
 use http::{HeaderMap, header};
 use proto::codes::Code;
-use statemachine::{Hash, MeshId, MeshState, PeerId, audit::request_hash};
+use statemachine::{Hash, MeshId, MeshState, PeerId, ServiceId, audit::request_hash};
 
 use super::{Principal, Proof, bearer_token};
 use crate::Error;
@@ -69,20 +69,24 @@ impl PeerSecret {
 
 /// Checks that the caller's secret is the valid one of its peer.
 pub(crate) fn check(mesh: &MeshState, principal: &Principal) -> Result<(), Error> {
-    match principal.peer.as_ref().zip(principal.secret_hash) {
-        Some((peer, hash)) if is_stored(mesh, peer, hash) && mesh.accepts_peer_secret(peer, hash) => Ok(()),
-        Some(_) | None => Err(invalid_secret_error()),
-    }
+    verified_service(mesh, principal)
+        .map(drop)
+        .ok_or_else(invalid_secret_error)
 }
 
-/// Compares in constant time, which the state's own check does not.
-fn is_stored(mesh: &MeshState, peer: &PeerId, hash: Hash) -> bool {
-    let stored = mesh.peer(peer).and_then(|peer| peer.joined.as_ref()?.secret_hash);
-    stored.is_some_and(|stored| verify_slices_are_equal(&stored.0, &hash.0).is_ok())
+/// Returns the service that the caller has joined, if its secret is the valid one of its peer.
+pub(crate) fn verified_service<'a>(mesh: &'a MeshState, principal: &Principal) -> Option<&'a ServiceId> {
+    let peer = principal.peer.as_ref()?;
+    let hash = principal.secret_hash?;
+    let joined = mesh.peer(peer)?.joined.as_ref()?;
+
+    // This comparison takes constant time, which the state's own check does not.
+    let is_stored = verify_slices_are_equal(&joined.secret_hash?.0, &hash.0).is_ok();
+    (is_stored && mesh.accepts_peer_secret(peer, hash)).then_some(&joined.service)
 }
 
 /// Returns one error for all causes, so that an unauthenticated caller cannot learn which peers exist.
-fn invalid_secret_error() -> Error {
+pub(crate) fn invalid_secret_error() -> Error {
     let detail = "cannot accept the peer secret: it is wrong, or the peer has left or was replaced, removed or revoked";
     Error::new(Code::Unauthenticated, detail)
         .hint("stop serving all shards, then join again with the service's credential")

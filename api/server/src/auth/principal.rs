@@ -1,10 +1,13 @@
 //! The authenticated caller and its scopes.
 
-use proto::methods::Scope;
+use proto::{codes::Code, methods::Scope};
 use statemachine::{Hash, PeerId, ServiceId};
 
 use super::{limited::LimitedScope, rule_id::RuleId};
-use crate::Error;
+use crate::{Error, error::FormerCredential};
+
+/// The scope that only saves backups. No RPC needs it, because `mesh.admin` allows them too.
+pub(crate) const BACKUP_SCOPE: &str = "mesh.backup";
 
 /// A caller's authentication method.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -62,6 +65,10 @@ pub struct Principal {
     pub peer: Option<PeerId>,
     /// The service that the caller may join, with `mesh.join`.
     pub service: Option<ServiceId>,
+    /// The service that the caller has joined, if it shows its peer secret. The secret cannot join another peer.
+    pub(crate) joined: Option<ServiceId>,
+    /// True if the caller holds `mesh.backup`.
+    pub(crate) has_backup_scope: bool,
     /// The hash of the caller's peer secret. It identifies one process among those that have used the peer's name.
     pub secret_hash: Option<Hash>,
     /// The authentication method.
@@ -87,6 +94,8 @@ impl Principal {
             limited: Vec::new(),
             peer: None,
             service: None,
+            joined: None,
+            has_backup_scope: false,
             secret_hash: None,
             proof,
             issued_s: None,
@@ -97,10 +106,31 @@ impl Principal {
         }
     }
 
+    /// Returns the service whose namespaces the caller may follow, as a router does.
+    pub(crate) fn own_service(&self) -> Option<&ServiceId> {
+        self.service.as_ref().or(self.joined.as_ref())
+    }
+
+    /// Names this caller in the refusal of its expired or revoked credential, if that is the credential of a service.
+    ///
+    /// The credential's signature must have been checked, because the mesh reports such a refusal.
+    pub(super) fn name_in(&self, mut error: Error) -> Error {
+        if let Some(service) = &self.service
+            && error.code() == Code::CredentialExpired
+        {
+            error.former_credential = Some(Box::new(FormerCredential {
+                subject: self.subject.clone(),
+                service: service.clone(),
+            }));
+        }
+        error
+    }
+
     /// Returns true if a scope word is one of the caller's highest scopes.
     pub(super) fn depends_on(&self, word: &str) -> bool {
         match Scope::parse(word) {
             Some(scope) => [self.scope, self.bound_scope()].contains(&Some(scope)),
+            None if word == BACKUP_SCOPE => self.has_backup_scope,
             None => LimitedScope::parse(word).is_ok_and(|scope| self.limited.contains(&scope)),
         }
     }
@@ -135,8 +165,10 @@ impl Principal {
     /// Names the subject and its highest scopes, for a refusal.
     pub(super) fn describe_scopes(&self) -> String {
         let unlimited = self.scope.into_iter().chain(self.bound_scope());
-        let limited = self.limited.iter().map(ToString::to_string);
-        let held: Vec<String> = unlimited.map(|scope| scope.to_string()).chain(limited).collect();
+        let held: Vec<String> = unlimited
+            .map(|scope| scope.to_string())
+            .chain(self.narrow_scopes())
+            .collect();
         match held.as_slice() {
             [] => format!("`{}` holds none", self.subject),
             // Errors travel in headers, which have a size limit.
@@ -151,7 +183,13 @@ impl Principal {
         self.peer.as_ref().map(|_| Scope::Peer).or(join)
     }
 
-    /// Returns all scopes held, including implied lower ones, and then the limited scopes.
+    /// Returns the scopes that allow only a part of a hierarchical one: `mesh.backup` and the limited scopes.
+    fn narrow_scopes(&self) -> impl Iterator<Item = String> {
+        let backup = self.has_backup_scope.then(|| BACKUP_SCOPE.to_owned());
+        backup.into_iter().chain(self.limited.iter().map(ToString::to_string))
+    }
+
+    /// Returns all scopes held, including implied lower ones, and then the narrow scopes.
     #[must_use]
     pub fn scopes(&self) -> Vec<String> {
         self.bound_scope()
@@ -159,7 +197,7 @@ impl Principal {
             .chain(Scope::LADDER)
             .filter(|scope| self.has_scope(*scope))
             .map(|scope| scope.to_string())
-            .chain(self.limited.iter().map(ToString::to_string))
+            .chain(self.narrow_scopes())
             .collect()
     }
 }

@@ -44,7 +44,7 @@ pub(crate) fn check(mesh: &MeshState, principal: &Principal) -> Result<(), Error
         principal.subject,
         date(revocation.not_before_s)
     );
-    Err(Error::new(Code::CredentialExpired, detail).hint(hint))
+    Err(principal.name_in(Error::new(Code::CredentialExpired, detail).hint(hint)))
 }
 
 fn check_session(mesh: &MeshState, principal: &Principal) -> Result<(), Error> {

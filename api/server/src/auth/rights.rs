@@ -18,12 +18,15 @@ use super::{
 use crate::Error;
 
 /// Actions of other scopes that `mesh.peer` includes. The SDK probes clusters with `auth.can-i`.
-/// The watch is confined to the peer's own shards when it opens.
+/// The watch of a registered peer is confined to its own shards when it opens.
 const PEER_ACTIONS: [&str; 3] = ["shards.watch", "auth.can-i", "auth.actions"];
 
-/// Actions of other scopes that `mesh.join` includes. Their handlers confine them to the service's namespaces.
-const JOIN_ACTIONS: [&str; 6] = [
+/// Actions of other scopes that `mesh.join` and a joined peer's secret include.
+/// Their handlers confine them to the service's namespaces.
+const SERVICE_ACTIONS: [&str; 8] = [
     "namespaces.get",
+    "namespaces.forwarding_key",
+    "namespaces.report_requests",
     "namespaces.watch",
     "shards.locate",
     "shards.watch",
@@ -31,13 +34,17 @@ const JOIN_ACTIONS: [&str; 6] = [
     "auth.actions",
 ];
 
+/// Actions of other scopes that `mesh.backup` includes.
+const BACKUP_ACTIONS: [&str; 3] = ["backup.save", "auth.can-i", "auth.actions"];
+
 impl Principal {
     /// Returns true if the caller may call the method, at least for its own records.
     pub(crate) fn may_call(&self, method: &Method) -> bool {
         let action = method.action.as_str();
         self.has_scope(method.scope)
             || self.peer.is_some() && PEER_ACTIONS.contains(&action)
-            || self.service.is_some() && JOIN_ACTIONS.contains(&action)
+            || self.own_service().is_some() && SERVICE_ACTIONS.contains(&action)
+            || self.has_backup_scope && BACKUP_ACTIONS.contains(&action)
             || self.is_limited_for(method)
     }
 
@@ -72,12 +79,11 @@ impl Principal {
         if self.has_scope(method.scope) {
             return Reach::MESH;
         }
-        let joins = self
-            .service
-            .iter()
-            .filter(|_| JOIN_ACTIONS.contains(&method.action.as_str()));
-        let limits = self.limits_for(method).cloned();
-        Reach::within(limits.chain(joins.cloned().map(Limit::Service)).collect())
+        let mut limits = Vec::from_iter(self.limits_for(method).cloned());
+        if SERVICE_ACTIONS.contains(&method.action.as_str()) {
+            limits.extend(self.own_service().cloned().map(Limit::Service));
+        }
+        Reach::within(limits)
     }
 
     /// Refuses a caller whose call of the method does not reach the namespace.
@@ -88,7 +94,7 @@ impl Principal {
         if self.is_limited_for(method) {
             return Err(self.outside_error(method, &Record::Namespace(namespace.clone().into())));
         }
-        self.require(method.scope).map_err(|error| match &self.service {
+        self.require(method.scope).map_err(|error| match self.own_service() {
             Some(service) => error.hint(format!(
                 "this credential is for service `{service}`: use a credential of the service that owns namespace `{}`",
                 namespace.id

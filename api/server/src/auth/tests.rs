@@ -559,6 +559,8 @@ fn forwarded() -> Forwarded {
             limited: Vec::new(),
             peer: Some(PeerId::new("p1").unwrap()),
             service: None,
+            joined: None,
+            has_backup_scope: false,
             secret_hash: None,
             rules: Vec::new(),
             is_sign_in: false,

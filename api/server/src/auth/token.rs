@@ -8,7 +8,7 @@ use proto::codes::Code;
 use serde::{Deserialize, de::DeserializeOwned};
 use serde_json::Value;
 
-use super::unauthenticated;
+use super::{Principal, unauthenticated};
 use crate::Error;
 
 /// Maximum subject length in bytes. The subject is stored in every audit record.
@@ -198,6 +198,29 @@ impl<'t> Token<'t> {
         keys.iter().filter(|key| self.names(key)).any(|key| {
             jsonwebtoken::crypto::verify(self.signature, self.message.as_bytes(), &key.key, self.algorithm)
                 .unwrap_or(false)
+        })
+    }
+
+    /// Returns the principal of a token whose signature is valid, if `now_s` is in its lifetime.
+    /// The refusal of an expired token names that principal.
+    pub(super) fn principal_at(
+        &self,
+        leeway_s: u64,
+        now_s: u64,
+        resolve: impl FnOnce(Lifetime) -> Result<Principal, Error>,
+    ) -> Result<Principal, Error> {
+        let error = match self.lifetime(leeway_s, now_s) {
+            Ok(lifetime) => return resolve(lifetime),
+            Err(error) => error,
+        };
+
+        let ended = Lifetime {
+            issued_s: None,
+            end_s: 0,
+        };
+        Err(match resolve(ended) {
+            Ok(holder) => holder.name_in(error),
+            Err(_) => error,
         })
     }
 

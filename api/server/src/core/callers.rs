@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use proto::{codes::Code, methods::Scope};
 use raft::Consistency;
-use statemachine::{MeshState, Origin, PeerId, Refusal, Role, State, record::Namespace};
+use statemachine::{MeshState, Origin, PeerId, Refusal, Role, ServiceId, State, record::Namespace};
 use tokio::time::Instant;
 
 use super::Core;
@@ -31,6 +31,11 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Time for a standby cluster to receive a join. It is short because a heartbeat may be waiting.
 const JOIN_REPLICATED_WITHIN: Duration = Duration::from_millis(250);
+
+/// A node audits this many refusals of a service's processes at once, and then one in each interval.
+/// So the holder of a revoked token cannot fill the history.
+const REFUSAL_REPORTS_AT_ONCE: u32 = 3;
+const REFUSAL_REPORT_INTERVAL: Duration = Duration::from_secs(30);
 
 impl Core {
     /// Returns the member that a connection comes from. It must be a current voter or learner that was not removed,
@@ -127,16 +132,23 @@ impl Core {
     /// `unauthenticated` makes a peer drop its shards, so it needs a linearizable read in the active cluster. If this node
     /// cannot make one, the error is retryable.
     pub(crate) async fn authenticate_peer(&self, secret: &PeerSecret) -> Result<Arc<Principal>, Error> {
-        let principal = Arc::new(secret.claimed_principal(self.mesh()));
-        let is_valid = |state: &State| peer_secret::check(&state.mesh, &principal).is_ok();
-        if is_valid(self.handle.view().state()) {
-            return Ok(principal);
+        let mut principal = secret.claimed_principal(self.mesh());
+        principal.joined = Some(self.verify_peer(&principal).await?);
+        Ok(Arc::new(principal))
+    }
+
+    /// Verifies the secret that a principal claims, and returns the service that its peer has joined.
+    async fn verify_peer(&self, claimed: &Principal) -> Result<ServiceId, Error> {
+        let service_in = |state: &State| peer_secret::verified_service(&state.mesh, claimed).cloned();
+        if let Some(service) = service_in(self.handle.view().state()) {
+            return Ok(service);
         }
         let _permit = self.permits.anonymous()?;
         if self.is_standby() {
+            let is_valid = |state: &State| service_in(state).is_some();
             let view = self.wait_for(Instant::now() + JOIN_REPLICATED_WITHIN, is_valid).await;
-            if is_valid(view.state()) {
-                return Ok(principal);
+            if let Some(service) = service_in(view.state()) {
+                return Ok(service);
             }
         }
         let current = self.handle.read_active(Instant::now() + LOOKUP_TIMEOUT).await?;
@@ -149,8 +161,7 @@ impl Core {
             .hint("send the request to the active cluster")
             .with(|problem| problem.unchanged = true));
         };
-        peer_secret::check(&view.state().mesh, &principal)?;
-        Ok(principal)
+        service_in(view.state()).ok_or_else(peer_secret::invalid_secret_error)
     }
 
     /// Returns the peer that a request names, if it is the caller. A refusal is audited.
@@ -191,7 +202,7 @@ impl Core {
         self.deny(call, format!("peer/{peer}"), error)
     }
 
-    /// Confines a caller with only `mesh.join` or limited scopes to its own namespaces. A refusal is audited.
+    /// Confines a caller with only `mesh.join`, a peer secret or limited scopes to its own namespaces. A refusal is audited.
     pub(crate) fn check_namespace_access(&self, call: &Call, namespace: &Namespace) -> Result<(), Error> {
         let allowed = call.principal.require_for(call.method, namespace);
         allowed.map_err(|error| self.deny(call, format!("namespace/{}", namespace.id), error))
@@ -224,6 +235,29 @@ impl Core {
     pub(crate) fn check_may_force(&self, call: &Call, action: &str, target: String) -> Result<(), Error> {
         let allowed = call.principal.require(Scope::Admin);
         allowed.inspect_err(|error| self.audit_refusal(call.audit_source(), action, target, error))
+    }
+
+    /// Tells the leader, through the audit trail, that this node has refused a process that is proven to be the service's.
+    pub(crate) fn report_refused_process(
+        &self,
+        source: AuditSource<'_>,
+        action: &str,
+        service: &ServiceId,
+        error: &Error,
+    ) {
+        if !self.handle.view().state().mesh.has_service(service) {
+            return;
+        }
+
+        let turn = self.refusal_reports.try_take(
+            service.as_str(),
+            REFUSAL_REPORT_INTERVAL,
+            REFUSAL_REPORTS_AT_ONCE,
+            Instant::now(),
+        );
+        if turn.is_ok() {
+            self.audit_refusal(source, action, format!("service/{service}"), error);
+        }
     }
 
     /// Queues an audit entry for a request that was refused before it became a command.

@@ -17,7 +17,10 @@ use tokio_util::sync::CancellationToken;
 use crate::{
     Authenticator, Config, Error,
     error::endpoint,
-    limits::{permits::PermitPools, rate::RateLimiter},
+    limits::{
+        permits::PermitPools,
+        rate::{Buckets, RateLimiter},
+    },
     ports::{NodeFacts, Pause, Presence, Rebalancer, Refusals, Replication},
     read::{history::History, operation_hub::OperationHub, paging::Pager},
     telemetry::metrics::{Metrics, SharedRegistry},
@@ -44,6 +47,8 @@ pub(crate) struct Core {
     pub(crate) operations: Arc<OperationHub>,
     pub(crate) permits: PermitPools,
     pub(crate) rate_limiter: RateLimiter,
+    /// Limits the audit entries that tell the leader of a service's refused processes.
+    pub(crate) refusal_reports: Buckets,
     /// One permit per concurrent backup download.
     pub(crate) backups: Arc<Semaphore>,
     /// Cancelled when shutdown begins. No new work starts, and open-ended streams are closed.
@@ -125,7 +130,7 @@ impl Core {
                 Code::Unavailable,
                 format!("mutations are refused: {detail}"),
             )
-            .hint("nodes hold different states, and the correct one is unknown: see the runbook corrupt-node")),
+            .hint("nodes hold different states, and the correct one is unknown: see `mesh manual corrupt-node`")),
             Err(Pause::Stopping) => {
                 Err(Error::new(Code::Unavailable, "this node is stopping").hint("try another node"))
             }
@@ -142,7 +147,7 @@ impl Core {
             return Ok(());
         }
         let detail = format!("node {} cannot serve requests: {pace}", self.handle.node());
-        Err(Error::new(Code::Unavailable, detail).hint("use another node, and see the runbook slow-node"))
+        Err(Error::new(Code::Unavailable, detail).hint("use another node, and see `mesh manual slow-node`"))
     }
 
     /// Ends a stream or a link if this node is outpaced or damaged.
@@ -164,7 +169,7 @@ impl Core {
                 self.handle.node()
             );
             Error::new(Code::Unavailable, detail)
-                .hint("use another node; this one must be wiped and rebuilt: see the runbook corrupt-node")
+                .hint("use another node; this one must be wiped and rebuilt: see `mesh manual corrupt-node`")
         })
     }
 }

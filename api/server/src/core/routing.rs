@@ -95,7 +95,7 @@ impl Core {
         let newer = state.cluster.fence().filter(|fence| fence.term > mesh.term());
         let (active, term) = match newer.map(|fence| (&fence.cause, fence.term)) {
             Some((FenceCause::Superseded { by }, term)) => (Some(by), term),
-            Some((FenceCause::Recovered, _)) | None => (mesh.active_cluster(), mesh.term()),
+            Some((FenceCause::Recovered | FenceCause::RolledBack, _)) | None => (mesh.active_cluster(), mesh.term()),
         };
         let active = active.filter(|active| **active != self.cluster || state.role() == Role::Active);
         let cluster = |id: &ClusterId| v1::routing::Cluster {

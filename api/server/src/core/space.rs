@@ -32,6 +32,7 @@ const SERVING: &[&str] = &[
     "peers.drain_many",
     "peers.join",
     "peers.leave",
+    "peers.report_unsaved",
     "peers.uncordon",
     "peers.undrain",
     "shards.acknowledge",
@@ -56,7 +57,10 @@ impl Core {
         let can_wait = |name: &String| !SETTINGS.iter().any(|prefix| name.starts_with(prefix));
         let waits = match command {
             Command::SetConfig(change) => change.set.keys().chain(&change.reset).any(can_wait),
-            other => matches!(other, Command::SetConfigWithWitness(_)),
+            other => matches!(
+                other,
+                Command::SetConfigWithWitness(_) | Command::SetConfigWithTickets(_)
+            ),
         };
         match (waits && self.is_leader()).then(|| self.facts.accepts_mutations()) {
             Some(Err(Pause::NoSpace { measured, limit })) => Err(no_space(measured, limit)),
@@ -72,7 +76,7 @@ pub(super) fn no_space(measured: String, limit: String) -> Error {
             (problem.measured, problem.limit) = (measured, limit);
             problem.retry_after_ms = 1_000;
         })
-        .hint("free space on the nodes, lower `retention.history`, or compact the history: see the runbook disk-full")
+        .hint("free space on the nodes, lower `retention.history`, or compact the history: see `mesh manual disk-full`")
 }
 
 #[cfg(test)]

@@ -81,6 +81,7 @@ impl Error {
                 problem: Box::new(problem),
                 replayed,
                 uncertain: false,
+                former_credential: None,
             },
             None => Self::new(nearest_code(status.code()), status.message()),
         }

@@ -56,6 +56,7 @@ mutations! {
     RegisterPeerRequest,
     JoinPeerRequest,
     LeavePeerRequest,
+    ReportUnsavedRequest,
     PatchPeerRequest,
     DeregisterPeerRequest,
     CordonPeerRequest,

@@ -6,6 +6,7 @@ use tokio::time::Instant;
 use super::{Pipeline, access_log::Exchange, authenticate::Caller};
 use crate::{
     Error,
+    call::AuditSource,
     limits::{connection::Connection, permits::client_network},
     ports::AuthFailure,
 };
@@ -60,6 +61,16 @@ impl Pipeline {
         if !error.is_retryable() {
             self.core.metrics.auth_failures.inc();
             self.audit_auth_failure(exchange, error);
+        }
+
+        // Any call counts, because an agent reads its namespace before it joins.
+        if let Some((former, method)) = error.former_credential.as_ref().zip(exchange.method) {
+            let source = AuditSource {
+                actor: &former.subject,
+                ..exchange.audit_source()
+            };
+            self.core
+                .report_refused_process(source, &method.action, &former.service, error);
         }
     }
 

@@ -103,6 +103,7 @@ impl Pipeline {
             (None, None) => self.core.auth.authenticate(conn, &head.headers, now_s)?,
         };
         self.core.check_not_revoked(&principal)?;
+        self.core.auth.note_use(&principal, now_s);
         Ok(Caller {
             principal,
             hop: None,

@@ -1,4 +1,5 @@
-//! Serves the files of the web console, which are built from `console/` and embedded. They hold no data of the mesh.
+//! Serves the files of the web console, which are built from `console/` and embedded, and the pages of the manual.
+//! They hold no data of the mesh.
 
 use std::{io::Write as _, sync::LazyLock};
 
@@ -17,6 +18,7 @@ use crate::{
 
 pub(super) const ROOT: &str = "/console";
 const ASSETS: &str = "/console/assets/";
+const MANUAL: &str = "/console/assets/manual/";
 const PAGE: &str = "index.html";
 
 /// Headers of every file. The names of the files are fixed, so browsers must revalidate them.
@@ -107,6 +109,9 @@ pub(super) fn respond(head: &Head) -> Result<Response<Body>, Error> {
         headers.insert(header::LOCATION, HeaderValue::from_static(ROOT));
         return Ok(response);
     }
+    if let Some(topic) = path.strip_prefix(MANUAL) {
+        return manual_page(topic);
+    }
     let name = path.strip_prefix(ASSETS).unwrap_or(PAGE);
     let file = FILES.iter().find(|file| file.name == name);
     let file = file.ok_or_else(|| Error::new(Code::NotFound, "the console has no such file"))?;
@@ -131,6 +136,24 @@ pub(super) fn respond(head: &Head) -> Result<Response<Body>, Error> {
         Some(_) | None => &file.plain,
     };
     *response.body_mut() = full(content.clone());
+    Ok(response)
+}
+
+/// Returns the Markdown of the page that covers a topic. `Content-Location` names that page and the topic's heading.
+fn manual_page(topic: &str) -> Result<Response<Body>, Error> {
+    let section = api_manual::find(topic).ok_or_else(|| Error::new(Code::NotFound, "the manual has no such topic"))?;
+    let mut response = Response::new(full(Bytes::from_static(section.page.text.as_bytes())));
+
+    let headers = response.headers_mut();
+    for (name, value) in HEADERS
+        .into_iter()
+        .chain([("content-type", "text/markdown; charset=utf-8")])
+    {
+        headers.insert(name, HeaderValue::from_static(value));
+    }
+    if let Ok(place) = HeaderValue::from_str(&format!("{MANUAL}{}#{}", section.page.path, section.anchor)) {
+        headers.insert(header::CONTENT_LOCATION, place);
+    }
     Ok(response)
 }
 

@@ -62,7 +62,7 @@ impl Pipeline {
     }
 
     /// Identifies the calling node. A node of this cluster must also be a current member.
-    fn link_sender(&self, conn: &ConnInfo, transport: &'static str) -> Option<LinkSender> {
+    pub(super) fn link_sender(&self, conn: &ConnInfo, transport: &'static str) -> Option<LinkSender> {
         let now_s = self.core.clock.wall_ms() / 1000;
         let node = self.core.auth.mesh_node(conn, now_s)?;
         if node.cluster == self.core.cluster {

@@ -8,6 +8,7 @@ mod authorize;
 mod builtin;
 mod console;
 mod context;
+mod credentials;
 mod deadlines;
 mod dispatch;
 mod forwarder;
@@ -241,6 +242,9 @@ impl Pipeline {
         }
         if exchange.is_link {
             exchange.fallback_action = "link";
+            if credentials::is_call(&head) {
+                return Box::pin(self.serve_credentials(connection, exchange.transport, &head, resources)).await;
+            }
             return self.serve_link(connection, exchange.transport, &head, resources).await;
         }
         let target = self.resolve(exchange, &head)?;
@@ -323,7 +327,7 @@ impl Pipeline {
             principal: None,
             forwarded: false,
             may_stream: false,
-            is_link: link::is_link(head),
+            is_link: link::is_link(head) || credentials::is_call(head),
             span: tracing::Span::none(),
         };
         if exchange.transport != transport::H3

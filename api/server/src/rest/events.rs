@@ -108,6 +108,9 @@ pub(crate) fn retry_stream(refusal: &Error, request_id: &str) -> Response<Body> 
 
 /// Rejects a request whose `Accept` header excludes event streams.
 ///
+/// The type of errors states no preference for a successful response. Generated clients send it alone, because it is the
+/// only JSON type that the OpenAPI document lists for a watch.
+///
 /// # Errors
 /// `not_acceptable`.
 pub(crate) fn check_accepts_events(head: &Head) -> Result<(), Error> {
@@ -116,6 +119,7 @@ pub(crate) fn check_accepts_events(head: &Head) -> Result<(), Error> {
         .get_all(header::ACCEPT)
         .iter()
         .flat_map(|value| value.to_str().unwrap_or_default().split(','))
+        .filter(|range| !is_problem_type(range))
         .peekable();
     if ranges.peek().is_none() || ranges.any(accepts_events) {
         return Ok(());
@@ -125,6 +129,11 @@ pub(crate) fn check_accepts_events(head: &Head) -> Result<(), Error> {
         "the response is an event stream, which `Accept` excludes",
     )
     .hint("send `Accept: text/event-stream`, or omit the header"))
+}
+
+fn is_problem_type(range: &str) -> bool {
+    let kind = range.split(';').next().unwrap_or_default();
+    kind.trim().eq_ignore_ascii_case("application/problem+json")
 }
 
 fn accepts_events(range: &str) -> bool {

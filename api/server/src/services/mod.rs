@@ -8,6 +8,7 @@ mod backup;
 mod cluster;
 mod config;
 mod findings;
+mod forwarding_key;
 pub(crate) mod grpc;
 mod health;
 mod history_loss;
@@ -42,6 +43,9 @@ use crate::{
 /// The feature level that the rebalancer needs.
 pub(crate) const REBALANCER_LEVEL: u32 = 3;
 
+/// The feature level that introduced request rules, forwarding keys and reports of unsaved changes.
+const REQUEST_RULES_LEVEL: u32 = 6;
+
 /// All services of one node.
 pub(crate) struct Api {
     core: Arc<Core>,
@@ -50,6 +54,8 @@ pub(crate) struct Api {
     pages: shards::PageCache,
     peer_counts: cluster::peer_counts::PeerCountCache,
     findings: findings::Memory,
+    incidents: Arc<peers::incidents::Incidents>,
+    quorum_loss: cluster::quorum_loss::QuorumLoss,
     trends: serving::Trends,
     /// Limits concurrent node reports, because each reads the disk.
     reports: Arc<Semaphore>,
@@ -59,6 +65,10 @@ pub(crate) struct Api {
     simulation_quota: Arc<Quota<String>>,
     /// Join attempts per service at this leader.
     joins: Buckets,
+    /// Reports of unsaved changes per peer at this leader.
+    unsaved_reports: Buckets,
+    /// Held while this node proposes the mesh's secret.
+    secret_creation: tokio::sync::Mutex<()>,
 }
 
 /// Maximum number of concurrent simulations.
@@ -93,6 +103,8 @@ impl Api {
             pages: shards::PageCache::new(core.config.limits.kept_pages_bytes_max),
             peer_counts: cluster::peer_counts::PeerCountCache::default(),
             findings: findings::Memory::start(&core),
+            incidents: peers::incidents::Incidents::start(&core),
+            quorum_loss: cluster::quorum_loss::QuorumLoss::start(&core),
             trends: serving::Trends::default(),
             core,
             watches,
@@ -100,6 +112,8 @@ impl Api {
             simulations: Arc::new(Semaphore::new(SIMULATIONS_AT_ONCE)),
             simulation_quota: Quota::new(SIMULATIONS_PER_PRINCIPAL),
             joins: Buckets::default(),
+            unsaved_reports: Buckets::default(),
+            secret_creation: tokio::sync::Mutex::default(),
         }
     }
 

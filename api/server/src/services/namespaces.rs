@@ -5,17 +5,17 @@ use proto::{
     v1::{self, namespace_service_server::NamespaceService},
 };
 use statemachine::{
-    CreateElasticNamespace, CreateNamespace, CreateNamespaceWithRebalance, CreateServiceNamespace, DeleteNamespace,
-    NamespaceId, Rejection, ReshapeNamespace, SetElasticPolicy, SetNamespacePolicy, SetRebalancePolicy,
+    CreateElasticNamespace, CreateNamespace, CreateNamespaceWithRebalance, CreateNamespaceWithRules,
+    CreateServiceNamespace, DeleteNamespace, NamespaceId, Rejection, ReshapeNamespace, RulesChange, ServiceId,
+    SetElasticPolicy, SetNamespacePolicy, SetNamespaceRules, SetRebalancePolicy,
     plan::reshape,
     rebalance::Window,
     record::{Approvers, Elastic, HandOff, NamespacePolicy, NamespaceSpec, Ownership, RebalancePolicy, StrategyKind},
+    requests::Rules,
 };
 use tonic::{Request, Response, Status};
 
-use super::{
-    Api, REBALANCER_LEVEL, ServiceRequest, config::settings::choice_index, duration_ms, peers::join::service_id,
-};
+use super::{Api, REBALANCER_LEVEL, REQUEST_RULES_LEVEL, ServiceRequest, config::settings::choice_index, duration_ms};
 use crate::{
     Error,
     call::Call,
@@ -25,6 +25,10 @@ use crate::{
 
 pub(super) fn namespace_id(field: &str, text: &str) -> Result<NamespaceId, Error> {
     NamespaceId::new(text).map_err(|error| Error::invalid(field, error.to_string()))
+}
+
+pub(super) fn service_id(text: &str) -> Result<ServiceId, Error> {
+    ServiceId::new(text).map_err(|error| Error::invalid("service", error.to_string()))
 }
 
 /// Converts a strategy. Returns `None` if it is unspecified.
@@ -90,6 +94,11 @@ fn rebalance_policy(given: v1::namespace::RebalancePolicy) -> Result<RebalancePo
     })
 }
 
+/// Validates request rules, and makes their texts canonical.
+pub(super) fn request_rules(given: &v1::RequestRules) -> Result<Rules, Error> {
+    Rules::new(&given.keys, &given.reads, &given.streams).map_err(|why| Error::invalid("requests", why))
+}
+
 /// Returns the settings of a new namespace that is elastic: one of a service, without a number of shards.
 fn elastic(request: &v1::CreateNamespaceRequest) -> Result<Option<Elastic>, Error> {
     match (request.shards, request.elastic) {
@@ -137,10 +146,19 @@ impl NamespaceService for Api {
         .await
     }
 
+    async fn get_forwarding_key(
+        &self,
+        request: Request<v1::GetForwardingKeyRequest>,
+    ) -> Result<Response<v1::ForwardingKey>, Status> {
+        self.serve_rpc(request, |rpc| self.forwarding_key(rpc)).await
+    }
+
     async fn create_namespace(
         &self,
         request: Request<v1::CreateNamespaceRequest>,
     ) -> Result<Response<v1::Namespace>, Status> {
+        // `mutate` refuses a confirmation that names another namespace.
+        let is_confirmed = !request.get_ref().confirm.is_empty();
         let command = |message: v1::CreateNamespaceRequest| {
             let elastic = elastic(&message)?;
             let spec = NamespaceSpec {
@@ -158,13 +176,26 @@ impl NamespaceService for Api {
                 .then(|| service_id(&message.service))
                 .transpose()?;
             let ownership = ownership(message.ownership)?;
-            if service.is_some() || ownership != Ownership::Exclusive {
+            let rules = request_rules(&message.requests.unwrap_or_default())?;
+            let lease_ms = duration_ms("lease", message.lease)?.filter(|lease_ms| *lease_ms > 0);
+            let declares = !rules.is_empty() || lease_ms.is_some();
+            if declares || service.is_some() || ownership != Ownership::Exclusive {
                 let create = CreateServiceNamespace {
                     create,
                     rebalance,
                     service,
                     ownership,
                 };
+                if declares {
+                    let requests = RulesChange { rules, is_confirmed };
+                    return Ok(CreateNamespaceWithRules {
+                        create,
+                        elastic,
+                        requests,
+                        lease_ms,
+                    }
+                    .into());
+                }
                 return Ok(match elastic {
                     Some(elastic) => CreateElasticNamespace { create, elastic }.into(),
                     None => create.into(),
@@ -196,13 +227,41 @@ impl NamespaceService for Api {
         request: Request<v1::SetNamespacePolicyRequest>,
     ) -> Result<Response<v1::Namespace>, Status> {
         let call = Call::of(&request)?;
-        let needed = request.get_ref().rebalance.as_ref().map_or(0, |_| REBALANCER_LEVEL);
+        let given = request.get_ref();
+        let needed = if given.requests.is_some() || given.lease.is_some() {
+            REQUEST_RULES_LEVEL
+        } else if given.rebalance.is_some() {
+            REBALANCER_LEVEL
+        } else {
+            0
+        };
+        // `mutate` refuses a confirmation that names another namespace.
+        let is_confirmed = !given.confirm.is_empty();
         let level = self.feature_level(&call, needed).await;
         let command = |message: v1::SetNamespacePolicyRequest| {
-            let has_rebalancer = level? >= REBALANCER_LEVEL;
+            let level = level?;
+            let has_rebalancer = level >= REBALANCER_LEVEL;
             let policy = message.policy.map(|given| policy(Some(&given))).transpose()?;
             let rebalance = message.rebalance.map(rebalance_policy).transpose()?;
             let id = namespace_id("id", &message.id)?;
+            let rules = message.requests.as_ref().map(request_rules).transpose()?;
+            let lease_ms = duration_ms("lease", message.lease)?;
+            if rules.is_some() || lease_ms.is_some() {
+                // Before the upgrade is finalized, a client may still send the defaults beside the part that it changes.
+                let has_other_part = policy.is_some() || rebalance.is_some() || message.readers_max.is_some();
+                let declares = rules.as_ref().is_some_and(|rules| !rules.is_empty()) || lease_ms > Some(0);
+                if level >= REQUEST_RULES_LEVEL || declares || !has_other_part {
+                    return Ok(SetNamespaceRules {
+                        id,
+                        policy,
+                        rebalance,
+                        readers_max: message.readers_max,
+                        requests: rules.map(|rules| RulesChange { rules, is_confirmed }),
+                        lease_ms,
+                    }
+                    .into());
+                }
+            }
             if let Some(readers_max) = message.readers_max {
                 return Ok(SetElasticPolicy {
                     id,
@@ -215,7 +274,7 @@ impl NamespaceService for Api {
             match (policy, rebalance) {
                 (None, None) => Err(Error::invalid(
                     "policy",
-                    "set `policy`, `rebalance` or `readersMax`; each replaces the whole current value",
+                    "set `policy`, `rebalance`, `readersMax`, `requests` or `lease`; each replaces the whole current value",
                 )),
                 (Some(policy), None) => Ok(SetNamespacePolicy { id, policy }.into()),
                 // Before the upgrade is finalized, a client may still send back the defaults that it has read.

@@ -1,5 +1,5 @@
-//! Confines the watches of callers without `mesh.observe`. A peer gets its own shards, and a service its own
-//! namespaces. A caller with limited scopes gets the records within them.
+//! Confines the watches of callers without `mesh.observe`. A peer gets its own shards, and a service and its joined
+//! peers get its namespaces. A caller with limited scopes gets the records within them.
 //!
 //! Another service can reuse a deleted name, and shard records do not name their service. A shard watch is therefore
 //! tied to one lifetime of its namespace or joined peer. Outside that lifetime it gets `compacted`, so the client takes
@@ -85,17 +85,24 @@ impl ConfinedTarget {
         };
         let namespace = |field: &str, text: &str| {
             NamespaceId::new(&text.trim().to_ascii_lowercase()).map_err(|_| {
-                format!("`mesh.join` covers only the service's own namespaces: set `{field}` to one of them")
+                format!("this credential covers only the service's own namespaces: set `{field}` to one of them")
             })
         };
         let is_limited = call.principal.is_limited_for(call.method);
-        let target = match (call.method.name.as_str(), &call.principal.peer, &call.principal.service) {
-            ("WatchShards", peer, _) if peer.is_some() || is_limited => {
+        let target = match (
+            call.method.name.as_str(),
+            &call.principal.peer,
+            call.principal.own_service(),
+        ) {
+            ("WatchShards", peer, service) if peer.is_some() || is_limited => {
                 let request: WatchShardsRequest = decode(message)?;
                 let names = |peer: &PeerId| request.peer == peer.as_str() || request.owner == peer.as_str();
                 match peer {
                     // Endpoint changes are sent for all owners, regardless of the filters.
                     Some(peer) if names(peer) && !request.follow_endpoints => Ok(Self::OwnShards(peer.clone())),
+                    Some(_) if service.is_some() && !is_limited && !request.namespace.is_empty() => {
+                        namespace("namespace", &request.namespace).map(Self::Shards)
+                    }
                     Some(peer) if !is_limited => Err(format!(
                         "`mesh.peer` covers only the peer's own shards: set `peer={peer}` and leave out `followEndpoints`"
                     )),

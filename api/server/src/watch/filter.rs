@@ -285,6 +285,8 @@ impl WatchFilter {
             | Record::Certificate(_)
             | Record::Revocation(_)
             | Record::Observations(_)
+            | Record::Unsaved(_)
+            | Record::Unwatched(_)
             | Record::Session(_) => true,
         }
     }

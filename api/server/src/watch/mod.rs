@@ -328,7 +328,7 @@ fn sparse_interval(core: &Core, call: &Call, watch_options: &WatchOptions) -> Du
         return Duration::ZERO;
     }
     let peer = call.principal.peer.as_ref().and_then(|id| mesh.peer(id));
-    let terms = Terms::of(mesh.settings()).with_lease(peer.and_then(|peer| peer.recovery().lease_ms));
+    let terms = peer.map_or_else(|| Terms::of(mesh.settings()), |peer| Terms::of_peer(mesh, peer));
     Duration::from_millis(terms.lease_ms / 2).min(PROGRESS_SPARSE_MAX)
 }
 

@@ -63,6 +63,8 @@ impl SnapshotCursor {
                 | Kind::Certificate
                 | Kind::Session
                 | Kind::Observations
+                | Kind::Unsaved
+                | Kind::Unwatched
                 | Kind::Revocation,
             )
             | None => Self::End,

@@ -1,11 +1,8 @@
 //! Converts records to the messages of the contract.
 
 use proto::v1;
-use statemachine::{
-    Epoch, MeshState, NamespaceId, PeerId, Record,
-    record::Shard,
-    serving::{Outage, State},
-};
+use serving::{Outage, State};
+use statemachine::{Epoch, MeshState, NamespaceId, PeerId, Record, record::Shard};
 
 pub(crate) use api_records::{
     approval, audit, change, checked_duration, checkpoint, choice, cluster, cluster_phase, config, duration, guardrail,

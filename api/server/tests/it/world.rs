@@ -137,7 +137,7 @@ impl Presence for TestPresence {
             lease_ms,
             keeping_ms: table.keeping_lease_ms(peer, known),
             next_ms: 1_000,
-            longest_expiry_ms: table.longest_expiry_ms(),
+            longest_expiry_ms: table.own_expiry_ms(peer, known),
         })
     }
 
@@ -154,8 +154,8 @@ impl Presence for TestPresence {
         self.0.lock().lease_expired(peer, known, now_ms)
     }
 
-    fn are_leases_paused(&self) -> bool {
-        self.0.lock().is_paused()
+    fn are_leases_paused(&self, service: &str) -> bool {
+        self.0.lock().leases().of_name(service).is_paused()
     }
 
     fn heard(&self, peers: &[PeerId]) -> Vec<Option<HeartbeatState>> {
@@ -173,8 +173,14 @@ impl Presence for TestPresence {
         None
     }
 
-    fn live(&self) -> Option<Arc<statemachine::serving::Live>> {
+    fn record_proxy_requests(&self, _: &str, _: statemachine::presence::RequestCounts, _: Vec<String>, _: u64) {}
+
+    fn live(&self) -> Option<Arc<serving::Live>> {
         None
+    }
+
+    fn reports(&self) -> statemachine::presence::Reports {
+        self.0.lock().reports().clone()
     }
 
     fn troubles(&self) -> Vec<statemachine::plan::shard_troubles::Trouble> {

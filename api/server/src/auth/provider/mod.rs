@@ -85,15 +85,18 @@ impl Provider {
     /// Verifies a token that names this provider with the known keys, and returns the principal of its own claims.
     pub(super) fn verify(&self, token: &Token<'_>, now_s: u64) -> Result<Principal, Error> {
         self.keys.check_signature(token)?;
-        let (claims, lifetime) = self.check_claims(token, now_s)?;
-        self.principal(&claims, lifetime)
+        let claims = self.check_claims(token)?;
+        token.principal_at(self.config.leeway_s, now_s, |lifetime| {
+            self.principal(&claims, lifetime)
+        })
     }
 
     /// Verifies a token, and asks the provider for keys and claims if needed. The number limits the result's validity,
     /// in seconds.
     pub(super) async fn verify_online(&self, token: &Token<'_>, now_s: u64) -> (Result<Principal, Error>, u64) {
         // A token that no key could make valid must not use up a fetch.
-        let Ok((mut claims, lifetime)) = self.check_claims(token, now_s) else {
+        let lifetime = token.lifetime(self.config.leeway_s, now_s);
+        let (Ok(mut claims), Ok(lifetime)) = (self.check_claims(token), lifetime) else {
             return (self.verify(token, now_s), 0);
         };
         if let Err(error) = self.keys.check_signature_online(token).await {
@@ -107,11 +110,11 @@ impl Provider {
         (self.principal(&claims, lifetime), u64::MAX)
     }
 
-    fn check_claims(&self, token: &Token<'_>, now_s: u64) -> Result<(Value, Lifetime), Error> {
+    fn check_claims(&self, token: &Token<'_>) -> Result<Value, Error> {
         let claims = token.claims()?;
         self.check_audience(token)?;
         self.check_client(&claims)?;
-        Ok((claims, token.lifetime(self.config.leeway_s, now_s)?))
+        Ok(claims)
     }
 
     fn principal(&self, claims: &Value, lifetime: Lifetime) -> Result<Principal, Error> {

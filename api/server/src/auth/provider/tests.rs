@@ -95,6 +95,16 @@ fn assert_refused(result: Result<Principal, Error>, cause: &str) {
     assert!(!error.problem().hint.is_empty() && !error.is_retryable(), "{error}");
 }
 
+#[test]
+fn refusal_of_an_expired_token_names_its_service_only_if_the_token_is_genuine() {
+    let cluster = Issuer::kubernetes(vec![joins(ORDERS, "orders")]);
+    let claims = json!({ "aud": ["prod"], "sub": ORDERS, "iat": NOW_S - 900, "exp": NOW_S - 600 });
+    let named = |token: String| verify(&[&cluster], &token).unwrap_err().former_credential;
+
+    assert_eq!(named(cluster.sign(&claims)).unwrap().service.as_str(), "orders");
+    assert_eq!(named(Issuer::kubernetes(Vec::new()).sign(&claims)), None);
+}
+
 /// The rows are those of docs/operating/sign-on.md.
 #[test]
 fn claims_of_keycloak_entra_okta_and_google_map_to_a_subject_and_scopes() {

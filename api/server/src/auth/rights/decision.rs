@@ -40,7 +40,9 @@ const DECISIONS: &[(Decision, &[&str])] = &[
     (Decision::Confined(named(Kind::Peer, "id")), &[
         "peers.get", "peers.patch", "peers.cordon", "peers.uncordon", "peers.drain", "peers.undrain",
     ]),
-    (Decision::Confined(named(Kind::Namespace, "id")), &["namespaces.get"]),
+    (Decision::Confined(named(Kind::Namespace, "id")), &[
+        "namespaces.get", "namespaces.forwarding_key", "namespaces.report_requests",
+    ]),
     (Decision::Confined(NAMESPACE), &[
         "shards.get", "shards.locate", "shards.history", "shards.move", "shards.cancel_move", "shards.pause",
         "shards.resume", "shards.disable", "shards.enable", "shards.split", "shards.merge", "shards.heat",
@@ -66,7 +68,7 @@ const DECISIONS: &[(Decision, &[&str])] = &[
         // These show changes of the whole mesh.
         "audit.checkpoints", "config.history", "replication.tail", "replication.trail",
         // These need `mesh.join`, `mesh.peer` or `mesh.admin`, which cannot be limited.
-        "peers.join", "peers.leave", "peers.heartbeat", "shards.acknowledge",
+        "peers.join", "peers.leave", "peers.report_unsaved", "peers.heartbeat", "shards.acknowledge",
         "peers.deregister", "namespaces.create", "namespaces.reshape", "namespaces.set_policy", "namespaces.delete",
         "credentials.revoke", "revocations.list", "revocations.lift", "backup.save", "config.set", "config.rollback",
         "members.invite", "members.add", "members.promote", "members.remove", "leader.transfer", "alarms.disarm",

@@ -138,6 +138,8 @@ impl Reach {
             | Record::Certificate(_)
             | Record::Session(_)
             | Record::Observations(_)
+            | Record::Unsaved(_)
+            | Record::Unwatched(_)
             | Record::Revocation(_) => !self.is_limited(),
         }
     }

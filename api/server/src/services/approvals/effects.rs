@@ -136,6 +136,8 @@ fn flatten_record(record: &Record) -> BTreeMap<String, String> {
         | Record::Approval(_)
         | Record::Session(_)
         | Record::Observations(_)
+        | Record::Unsaved(_)
+        | Record::Unwatched(_)
         | Record::Topology(_)
         | Record::Plan(_)
         | Record::PlanBody(_)

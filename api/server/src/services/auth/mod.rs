@@ -19,7 +19,7 @@ use super::{Api, ServiceRequest};
 use crate::{
     Error,
     auth::{
-        LimitedScope, Principal, Proof,
+        BACKUP_SCOPE, LimitedScope, Principal, Proof,
         rights::Decision,
         session::{self, Secret},
     },
@@ -40,6 +40,9 @@ impl AuthService for Api {
                 )
             } else if let Some(scope) = Scope::parse(what) {
                 (principal.has_scope(scope), scope.to_string(), Vec::new())
+            } else if what == BACKUP_SCOPE {
+                let allowed = principal.has_backup_scope || principal.has_scope(Scope::Admin);
+                (allowed, what.clone(), Vec::new())
             } else if what.contains(':') {
                 let asked = LimitedScope::parse(what).map_err(|why| Error::invalid("what", why))?;
                 let view = self.core.handle.view();

@@ -154,6 +154,7 @@ impl Api {
         change: &Change,
         checked: Result<(), Error>,
     ) -> Result<ChangeMode, Error> {
+        let checked = checked.and_then(|()| self.check_ticket(change));
         if change.dry_run {
             let view = self.core.handle.view();
             return checked
@@ -182,8 +183,21 @@ impl Api {
         change_mode(&committed.outcome)
     }
 
-    /// Returns true if [`Self::admit_change`] would not wait for another person. Changes nothing.
+    /// Apply checks the ticket too, but it sees neither dry runs nor the changes of a passive cluster.
+    fn check_ticket(&self, change: &Change) -> Result<(), Error> {
+        let view = self.core.handle.view();
+        Ok(view
+            .state()
+            .mesh
+            .check_ticket(change.action.as_str(), &[], &change.ticket)?)
+    }
+
+    /// Returns true if [`Self::admit_change`] would neither wait for another person nor ask for a ticket. Changes nothing.
     pub(super) fn is_approved<T>(&self, rpc: &ServiceRequest<T>, change: &Change) -> Result<bool, Error> {
+        if self.check_ticket(change).is_err() {
+            return Ok(false);
+        }
+
         let view = self.core.handle.view();
         if protection::approvers(&view.state().mesh, change.action.as_str()) == Approvers::None {
             return Ok(true);

@@ -201,6 +201,7 @@ fn fence_reason(cause: &FenceCause) -> String {
     match cause {
         FenceCause::Superseded { by } => format!("superseded by {by}"),
         FenceCause::Recovered => "recovered or restored".to_owned(),
+        FenceCause::RolledBack => "its disks were rolled back".to_owned(),
     }
 }
 

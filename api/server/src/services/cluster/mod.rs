@@ -7,6 +7,7 @@ mod levels;
 mod members;
 pub(super) mod node;
 pub(super) mod peer_counts;
+pub(super) mod quorum_loss;
 
 use std::time::Duration;
 
@@ -49,6 +50,7 @@ impl ClusterService for Api {
                 false => None,
             };
             self.assess(response.get_mut(), regions.as_ref(), &reach);
+            self.announce_end_of_leases(response.get_mut());
             if headers::consistency(&rpc.headers)? == raft::Consistency::Linearizable {
                 self.warn_of_absent_leader(response.get_mut());
             }
@@ -188,7 +190,7 @@ impl Api {
             cluster: self.core.cluster.to_string(),
             answered_by: status.node.0,
             quorum: status.quorum.ok && status.stall.is_none(),
-            leader: status.leader.as_ref().map(|leader| v1::status::Leader {
+            leader: current_leader(&status).map(|leader| v1::status::Leader {
                 id: leader.node.0,
                 api: endpoint(&leader.api),
             }),
@@ -344,6 +346,16 @@ fn uninitialized_reason(status: &RaftStatus) -> (String, String) {
     }
 }
 
+/// Returns the leader, unless this node has lost contact with it. Raft remembers a dead leader until another is elected.
+fn current_leader(status: &RaftStatus) -> Option<&raft::Leader> {
+    // A follower reports its own contacts, and so one with itself, only while it hears no leader.
+    let probes_members = |member: &Member| member.node == status.node && member.last_contact.is_some();
+    if !status.is_leader() && !status.quorum.ok && status.members.iter().any(probes_members) {
+        return None;
+    }
+    status.leader.as_ref()
+}
+
 fn nodes(status: &RaftStatus, view: &View) -> Vec<v1::Node> {
     let all = status.members.iter().map(|member| {
         let facts = view.state().cluster.node(member.node);
@@ -358,7 +370,7 @@ fn nodes(status: &RaftStatus, view: &View) -> Vec<v1::Node> {
 
 fn node(status: &RaftStatus, member: &Member) -> v1::Node {
     use v1::node::Role as NodeRole;
-    let is_leader = status.leader.as_ref().is_some_and(|leader| leader.node == member.node);
+    let is_leader = current_leader(status).is_some_and(|leader| leader.node == member.node);
     // Without a leader, each node reports which members it can reach.
     let knows_contact = status.is_leader() || !status.quorum.ok;
     let is_unreachable = knows_contact && !is_leader && member.last_contact.is_none_or(|ago| ago > UNREACHABLE_AFTER);

@@ -29,7 +29,8 @@ pub(super) fn describe(before: &MeshState, after: &Settings) -> Option<v1::Lease
         if before.is_replicated() {
             let pause_s = terms.expiry_ms(terms.lease_ms) / 1000;
             notes.push(format!(
-                "after an emergency failover, the peers of all services start no shard for {pause_s} s"
+                "after an emergency failover, the peers of all services start no shard for {pause_s} s, \
+                 unless their namespace declares its own lease"
             ));
         }
         (0, notes)

@@ -2,18 +2,22 @@
 
 mod lease_change;
 pub(super) mod settings;
+mod tickets;
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, sync::Arc};
 
 use proto::v1::{self, config_service_server::ConfigService};
 use raft::View;
 use statemachine::{
-    Record, RecordedUnit, Rejection, Revision, RollbackConfig, SetConfig, SetConfigWithWitness,
+    ConfigChange, Record, RecordedUnit, Rejection, Revision, RollbackConfig, SetConfig, SetConfigWithWitness,
     record::{Config, Definition, EXTRA_WEIGHT, Kind, Overrides, Settings, definition},
 };
 use tonic::{Request, Response, Status};
 
-use self::settings::{NO_ADDRESS, check_scorer, definition_or_weight, is_null, parse_address, parse_value};
+use self::{
+    settings::{NO_ADDRESS, check_scorer, definition_or_weight, is_null, parse_address, parse_value},
+    tickets::TicketChange,
+};
 use super::{Api, ServiceRequest, history_loss::RetainedHistory};
 use crate::{
     Error,
@@ -54,6 +58,7 @@ impl ConfigService for Api {
                 .remove(Config::WITNESS)
                 .map(parse_address)
                 .transpose()?;
+            let tickets = TicketChange::take(&mut message.settings)?;
             for (name, value) in message.settings {
                 if settings.unknown.contains_key(&name) && is_null(&value) {
                     command.reset.push(name);
@@ -78,16 +83,14 @@ impl ConfigService for Api {
                 }
             }
             if let Some(witness) = witness {
-                return Ok(SetConfigWithWitness {
-                    settings: command,
-                    witness,
-                }
-                .into());
+                let settings = command;
+                let others = ConfigChange::SetWithWitness(SetConfigWithWitness { settings, witness });
+                return Ok(tickets.together_with(others));
             }
-            if command.set.is_empty() && command.reset.is_empty() {
+            if command.set.is_empty() && command.reset.is_empty() && tickets.is_empty() {
                 return Err(Error::invalid("settings", "name at least one setting"));
             }
-            Ok(command.into())
+            Ok(tickets.together_with(ConfigChange::Set(command)))
         };
         let response = self.core.mutate(request, command).await?;
         Ok(self.with_consequences(&call, before, response).await)
@@ -107,15 +110,18 @@ impl ConfigService for Api {
         let call = Call::of(&request)?;
         let before = self.core.handle.view();
         let to = Revision(request.get_ref().to_revision);
-        let overrides = self.config_at(&call, to).await;
-        let overrides = overrides.map_err(|error| error.into_status(&call.request_id))?;
+        let earlier = self.config_at(&call, to).await;
+        let earlier = earlier.map_err(|error| error.into_status(&call.request_id))?;
         let command = |_| {
+            let Config { overrides, tickets, .. } = Arc::unwrap_or_clone(earlier);
             let scorers = self.core.rebalancer.scorer_names();
             let current = &before.state().mesh.settings().extra_weights;
             for name in overrides.keys().filter(|name| !current.contains_key(*name)) {
                 check_scorer(name, &scorers)?;
             }
-            Ok(RollbackConfig { to, overrides }.into())
+            let view = self.core.handle.view();
+            let tickets = TicketChange::restoring(tickets, view.state().mesh.config().map(|config| &config.tickets));
+            Ok(tickets.together_with(ConfigChange::Rollback(RollbackConfig { to, overrides })))
         };
         let response = self.core.mutate(request, command).await?;
         Ok(self.with_consequences(&call, before, response).await)
@@ -142,8 +148,8 @@ impl Api {
         response
     }
 
-    /// Returns the overrides at a revision.
-    async fn config_at(&self, call: &Call, to: Revision) -> Result<Overrides, Error> {
+    /// Returns the settings at a revision.
+    async fn config_at(&self, call: &Call, to: Revision) -> Result<Arc<Config>, Error> {
         let view = self.core.read_active(call.deadline).await?;
         let newest = view.position().revision;
         if to.0 == 0 || to > newest {
@@ -152,7 +158,7 @@ impl Api {
         }
         let read = move |_: &ReadCancellation| Ok(view.record_at(Kind::Config, Config::ID, to)?);
         match self.core.history.read(&call.request_id, call.deadline, read).await? {
-            Some(Record::Config(config)) => Ok(config.overrides.clone()),
+            Some(Record::Config(config)) => Ok(config),
             _ => Err(Error::not_found("config", Config::ID)),
         }
     }
@@ -259,6 +265,8 @@ fn version(recorded: &RecordedUnit) -> Option<v1::ConfigVersion> {
         unit: api_records::ADDRESS_UNIT.to_owned(),
         ..v1::config_version::Change::default()
     });
+    let old_tickets = config_in(&change.before).map(|before| before.tickets.clone());
+    let tickets = tickets::changes(&old_tickets.unwrap_or_default(), &after.tickets);
     Some(v1::ConfigVersion {
         revision: unit.position.revision.0,
         version: after.meta.version,
@@ -266,7 +274,12 @@ fn version(recorded: &RecordedUnit) -> Option<v1::ConfigVersion> {
         actor: unit.origin.actor.clone(),
         reason: unit.origin.reason.clone(),
         ticket: unit.origin.ticket.clone(),
-        changes: changes.chain(witness).chain(weights).chain(unknown).collect(),
+        changes: changes
+            .chain(tickets)
+            .chain(witness)
+            .chain(weights)
+            .chain(unknown)
+            .collect(),
         rollback_of: after.rollback_of.map_or(0, |revision| revision.0),
     })
 }

@@ -1,7 +1,9 @@
 //! Parses the values of settings.
 
 use api_input::duration::ParseError;
-use statemachine::record::{Config, Definition, EXTRA_WEIGHT, SettingUnit, definition, weighted_scorer};
+use statemachine::record::{
+    Config, Definition, EXTRA_WEIGHT, SettingUnit, definition, weighted_scorer, weighted_telemetry,
+};
 
 use crate::Error;
 
@@ -37,14 +39,18 @@ pub(super) fn definition_or_weight(name: &str) -> Option<&'static Definition> {
 
 /// Refuses a setting that is the weight of a scorer that is not registered.
 pub(super) fn check_scorer(name: &str, registered: &[String]) -> Result<(), Error> {
-    let Some(scorer) = weighted_scorer(name).filter(|scorer| !registered.iter().any(|known| known == scorer)) else {
+    let exists = |scorer: &str| weighted_telemetry(scorer).is_some() || registered.iter().any(|known| known == scorer);
+    let Some(scorer) = weighted_scorer(name).filter(|scorer| !exists(scorer)) else {
         return Ok(());
     };
     let why = format!(
         "cannot set `{name}`: scorer `{scorer}` is not registered (registered: {})",
         registered.join(", ")
     );
-    Err(Error::invalid("settings", why).hint("name a registered scorer, or first run nodes that register this one"))
+    let hint = format!(
+        "to weigh a figure that peers report, set `rebalance.weight.telemetry.{scorer}`; a scorer of your own needs nodes that register it"
+    );
+    Err(Error::invalid("settings", why).hint(hint))
 }
 
 /// Parses a setting's value as an integer. Returns `None` for null, which resets it to the default.

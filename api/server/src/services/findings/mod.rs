@@ -1,9 +1,15 @@
 //! The conditions that an operator must know. `mesh status`, the console and the metrics all report this one list.
 
+mod causes;
+mod credentials;
+mod key_processes;
+mod leader;
 mod nodes;
 mod regions;
+mod request_rules;
 mod services;
 mod shards;
+mod traffic;
 
 use std::{
     collections::BTreeSet,
@@ -19,16 +25,16 @@ use prometheus_client::{
     metrics::{MetricType, gauge::ConstGauge},
 };
 use proto::v1::{self, status::Finding};
+use serving::{Cause, Group, Judge, Survey};
 use statemachine::{
     Hash, MeshState,
     presence::{MASS_SILENCE, MassSilence},
     record::Namespace,
-    serving::{Cause, Group, Judge, Survey},
 };
 use tokio::time::Instant;
 
 use super::Api;
-use crate::{auth::rights::Reach, core::Core};
+use crate::{auth::rights::Reach, core::Core, ports::Inventory};
 
 /// Keys or writes are not served, or the mesh has lost a protection that only a person can restore.
 const CRITICAL: &str = "critical";
@@ -36,14 +42,10 @@ const CRITICAL: &str = "critical";
 const WARNING: &str = "warning";
 /// Nothing is impaired yet.
 const NOTICE: &str = "notice";
-/// Maximum number of findings in a status. The worst ones are kept.
+/// A status lists this many findings, the worst first. Of the others, it lists only the first of each name.
 const FINDINGS_MAX: usize = 1_000;
 /// Maximum number of series of `meshkit_finding` that name their service.
 const SERIES_MAX: usize = 200;
-/// The time after an election for which a status waits for the leader's first observations.
-const FIRST_PASS_MAX: Duration = Duration::from_secs(1);
-/// A leader whose observations are older has stalled.
-const REPORTS_AGE_MAX_MS: u64 = 5_000;
 
 fn finding(name: &str, severity: &str, summary: String, detail: &str, hint: &str) -> Finding {
     Finding {
@@ -94,6 +96,21 @@ pub(super) fn health_of(findings: &[Finding]) -> &'static str {
     }
 }
 
+/// Limits a sorted list so that one widespread problem hides no other. Returns the number of removed findings.
+fn shorten(found: &mut Vec<Finding>) -> u32 {
+    let rest = found.split_off(found.len().min(FINDINGS_MAX));
+    let mut omitted = 0;
+    let mut names = BTreeSet::from_iter(found.iter().map(|one| one.name.clone()));
+    for one in rest {
+        if names.insert(one.name.clone()) {
+            found.push(one);
+        } else {
+            omitted += 1;
+        }
+    }
+    omitted
+}
+
 /// Formats a count with its noun: `1 shard`, `2 shards`.
 fn count(number: u64, noun: &str) -> String {
     format!("{number} {noun}{}", if number == 1 { "" } else { "s" })
@@ -124,6 +141,7 @@ pub(super) struct Memory {
     leader_since: Arc<Mutex<Instant>>,
     survey: Cache<Survey>,
     findings: Cache<Vec<Finding>>,
+    credentials: Cache<Inventory>,
 }
 
 impl Memory {
@@ -143,6 +161,7 @@ impl Memory {
             leader_since,
             survey: Cache::default(),
             findings: Cache::default(),
+            credentials: Cache::default(),
         }
     }
 }
@@ -154,21 +173,6 @@ impl Api {
         let age_ms = u64::try_from(age.unwrap_or(Duration::ZERO).as_millis()).unwrap_or(u64::MAX);
         let committed_ms = age.map_or(0, |_| self.core.handle.view().state().mesh.stamp().wall_ms);
         self.core.clock.wall_ms().saturating_sub(age_ms).max(committed_ms)
-    }
-
-    /// Waits for a new leader's first observations. The records alone show no lease that has expired before its time.
-    pub(super) async fn await_observations(&self, deadline: Instant) {
-        let deadline = deadline.min(*self.findings.leader_since.lock() + FIRST_PASS_MAX);
-        let is_awaited = || {
-            self.core.is_leader()
-                && !self.core.is_standby()
-                && self.core.presence.live().is_none()
-                && self.core.handle.view().state().mesh.uses_heartbeats()
-        };
-        let step = FIRST_PASS_MAX / 50;
-        while Instant::now() + step < deadline && is_awaited() {
-            tokio::time::sleep(step).await;
-        }
     }
 
     /// Returns the outages of all shards.
@@ -185,14 +189,29 @@ impl Api {
         let (live, survey) = (presence.live(), self.survey(mesh));
         let cached = self.findings.findings.get(mesh, wall_ms, live.is_some(), || {
             let mut found = shards::findings(mesh, &survey, live.as_deref(), wall_ms);
-            found.extend(services::of_troubles(mesh, &presence.troubles()));
-            found.extend(services::of_peers(mesh, mesh.stamp().mesh_time_at(survey.at_ms)));
+            found.extend(traffic::findings(mesh, &survey, live.as_deref()));
+            found.extend(key_processes::findings(live.as_deref()));
+            found.extend(services::findings(self, mesh, &survey));
+            for namespace in mesh.namespaces_after(None) {
+                found.extend(request_rules::of_disagreement(mesh, namespace));
+                found.extend(request_rules::of_unchecked_peers(mesh, namespace));
+                found.extend(services::of_unsaved(mesh, namespace, wall_ms));
+            }
+            drop_misleading_stops(&mut found);
             found
         });
         let mut found = Vec::from_iter(services::of_peers_ahead(&presence.peers_ahead()));
         found.extend_from_slice(&cached);
         found.sort_by_key(rank);
         found
+    }
+
+    /// Returns the credentials that are in use, and the failed reloads.
+    fn credentials(&self, mesh: &MeshState, wall_ms: u64) -> Arc<Inventory> {
+        self.findings.credentials.get(mesh, wall_ms, self.core.is_leader(), || {
+            let inventory = self.core.facts.credentials().map(|port| port.inventory());
+            credentials::merge(inventory.unwrap_or_default(), mesh, wall_ms / 1_000)
+        })
     }
 
     /// Completes a status with its findings and its health. `regions` is absent if the mesh has one cluster.
@@ -206,7 +225,8 @@ impl Api {
             status.unhealthy_reason = outage;
             "run `mesh replication status` for the next step".clone_into(&mut status.unhealthy_hint);
         }
-        let mut found = nodes::of_cluster(status);
+        let mut found = Vec::from_iter(regions::of_rollback(view.state()));
+        found.extend(nodes::of_cluster(status));
         // Without a quorum, this node's copy of the state may be of any age.
         if status.quorum {
             let survey = self.survey(mesh);
@@ -226,42 +246,12 @@ impl Api {
             found.extend(regions::of_regions(regions, mesh, wall_ms, watched));
         }
         found.extend(self.core.handle.health().forecast().and_then(nodes::of_forecast));
+        let in_use = self.credentials(mesh, wall_ms);
+        found.extend(credentials::assess(status, &in_use, reach, wall_ms / 1_000));
         found.sort_by_key(rank);
-        found.truncate(FINDINGS_MAX);
-        (status.health, status.findings) = (health_of(&found).to_owned(), found);
-    }
-
-    /// Warns that this node lacks the peers' reports. It is a follower in the leader's place, or a new or stalled leader.
-    ///
-    /// It cannot know whether an outage in its records still lasts, so that is only a warning too.
-    pub(super) fn warn_of_absent_leader(&self, status: &mut v1::Status) {
-        let (live, now_ms) = (self.core.presence.live(), self.core.clock.wall_ms());
-        let lacks_reports = !self.core.is_leader()
-            || live.is_none_or(|live| live.has_unheard || now_ms.abs_diff(live.at_ms) > REPORTS_AGE_MAX_MS);
-        let is_active = status.quorum && !self.core.is_standby();
-        // A follower that still replays the log may not have reached the first heartbeat.
-        let is_replaying = !self.core.is_leader() && !self.core.status.borrow().start_recorded;
-        if lacks_reports && is_active && (is_replaying || self.core.handle.view().state().mesh.uses_heartbeats()) {
-            let summary = match self.core.is_leader() {
-                true => "the leader lacks the latest reports of peers".to_owned(),
-                false => "the leader did not respond".to_owned(),
-            };
-            let detail = "this status may lack the latest outages, or show some that have ended";
-            for one in &mut status.findings {
-                if [shards::UNSERVED, MASS_SILENCE].contains(&one.name.as_str()) {
-                    WARNING.clone_into(&mut one.severity);
-                }
-            }
-            status.findings.push(finding(
-                "LEADER_UNREACHABLE",
-                WARNING,
-                summary,
-                detail,
-                "run `mesh status` again",
-            ));
-            status.findings.sort_by_key(rank);
-            health_of(&status.findings).clone_into(&mut status.health);
-        }
+        status.findings_omitted = shorten(&mut found);
+        health_of(&found).clone_into(&mut status.health);
+        status.findings = found;
     }
 
     /// Exports the findings while this node leads.
@@ -269,6 +259,15 @@ impl Api {
         let collector = Metrics(Arc::downgrade(self));
         self.core.registry.lock().register_collector(Box::new(collector));
     }
+}
+
+/// Removes the notice that a service was stopped on purpose, if another finding tells why it cannot start.
+fn drop_misleading_stops(found: &mut Vec<Finding>) {
+    let failed = found
+        .iter()
+        .filter(|one| ["JOINS_REFUSED", "SERVICE_CRASHED"].contains(&one.name.as_str()));
+    let failed = BTreeSet::from_iter(failed.map(|one| one.service.clone()));
+    found.retain(|one| one.name != "SERVICE_STOPPED" || !failed.contains(&one.service));
 }
 
 /// Removes the finding of a mass silence, and returns it for each service that the records show as silent.
@@ -324,6 +323,7 @@ impl Collector for Metrics {
         for labels in series {
             ConstGauge::new(1_i64).encode(metric.encode_family(&labels)?)?;
         }
+        credentials::encode(&status, &mut encoder)?;
         let help = "Shards that have been unserved for longer than a normal move or recovery";
         let metric = encoder.encode_descriptor("meshkit_shards_unserved", help, None, MetricType::Gauge)?;
         ConstGauge::new(i64::from(status.shards.unwrap_or_default().unserved)).encode(metric)

@@ -8,6 +8,7 @@ use super::{CRITICAL, NOTICE, WARNING, count, finding};
 
 /// A disk that the history fills within this many days is reported.
 const FORECAST_DAYS: u64 = 30;
+const START_NODE: &str = "start the node if it is stopped; otherwise read its log, and check the network to it";
 
 pub(super) fn of_cluster(status: &Status) -> Vec<Finding> {
     let writes = no_writes(status).into_iter();
@@ -18,7 +19,10 @@ pub(super) fn of_cluster(status: &Status) -> Vec<Finding> {
     let alarms = status.alarms.iter().map(|alarm| of_alarm(alarm, status));
     let suspects = status.peers_by_health.map_or(0, |peers| peers.suspect);
     let suspects = (suspects > 0).then(|| {
-        let summary = count(suspects.into(), "suspect peer");
+        let summary = match suspects {
+            1 => "1 peer has missed its heartbeats".to_owned(),
+            _ => format!("{suspects} peers have missed their heartbeats"),
+        };
         finding("PEERS_SUSPECT", NOTICE, summary, "", "run `mesh presence list`")
     });
     nodes.chain(alarms).chain(suspects).collect()
@@ -32,7 +36,10 @@ fn is_slow(status: &Status, node: &Node) -> bool {
 fn no_writes(status: &Status) -> Option<Finding> {
     let (reason, hint) = match status.unhealthy_reason.as_str() {
         "" if status.quorum && status.leader.is_some() => return None,
-        "" => ("no leader with a quorum is known", "see the runbook leader-loss"),
+        "" => (
+            "no leader with a quorum is known",
+            "start the nodes that are down, and check the network between the nodes",
+        ),
         reason => (reason, status.unhealthy_hint.as_str()),
     };
     Some(finding(
@@ -56,7 +63,7 @@ fn missing_voters(status: &Status) -> Option<Finding> {
         WARNING,
         summary,
         "",
-        "see the runbook leader-loss",
+        "run `mesh status` again in a few seconds, which then names the node",
     ))
 }
 
@@ -79,15 +86,15 @@ fn missing_read_only_nodes(status: &Status) -> Option<Finding> {
         WARNING,
         summary,
         &format!("{routers}; the quorum is not affected"),
-        "start or remove what is down: see the runbook read-only-nodes",
+        "start each node that is down, or remove it with `mesh members remove`",
     ))
 }
 
 fn of_node(node: &Node) -> Option<Finding> {
     let (id, severity) = (node.id, if node.voter { WARNING } else { NOTICE });
     if node.role() == Role::Unreachable {
-        let (summary, hint) = (format!("node {id} does not respond"), "see the runbook leader-loss");
-        return (!node.read_only).then(|| finding("NODE_UNREACHABLE", severity, summary, "", hint));
+        let summary = format!("node {id} does not respond");
+        return (!node.read_only).then(|| finding("NODE_UNREACHABLE", severity, summary, "", START_NODE));
     }
     let rebuild = node.rebuild.as_ref()?;
     let percent = rebuild.sent_bytes.saturating_mul(100).checked_div(rebuild.total_bytes);
@@ -113,19 +120,40 @@ fn of_node(node: &Node) -> Option<Finding> {
 fn of_alarm(alarm: &Alarm, status: &Status) -> Finding {
     let Alarm { name, node, detail, .. } = alarm;
     let leads = status.leader.as_ref().is_some_and(|leader| leader.id == *node);
-    let (severity, summary, runbook) = match AlarmKind::parse(name) {
+    let free_space = "free space on that disk or enlarge it, or lower `retention.history`";
+    let (severity, summary, hint) = match AlarmKind::parse(name) {
         Some(AlarmKind::NoSpace) if leads => {
             let summary = "the leader's disk is nearly full, so most writes are refused";
-            (CRITICAL, summary.to_owned(), "disk-full")
+            (CRITICAL, summary.to_owned(), free_space)
         }
-        Some(AlarmKind::NoSpace) => (WARNING, format!("the disk of node {node} is nearly full"), "disk-full"),
-        Some(AlarmKind::Corrupt) => (CRITICAL, format!("the state of node {node} is damaged"), "corrupt-node"),
-        Some(AlarmKind::Clock) => (WARNING, format!("the clock of node {node} is wrong"), "clock-off"),
-        None if name == MASS_SILENCE => (CRITICAL, "too many peers are silent".to_owned(), "mass-silence"),
-        None if name == SLOW => (WARNING, format!("node {node} is too slow to serve"), "slow-node"),
-        None => (NOTICE, format!("node {node} has the alarm {name}"), "node-alerts"),
+        Some(AlarmKind::NoSpace) => (WARNING, format!("the disk of node {node} is nearly full"), free_space),
+        Some(AlarmKind::Corrupt) => (
+            CRITICAL,
+            format!("the state of node {node} is damaged"),
+            "keep a copy of its data directory, and rebuild the node while the others are healthy",
+        ),
+        Some(AlarmKind::Clock) => (
+            WARNING,
+            format!("the clock of node {node} is wrong"),
+            "repair the time synchronisation on its machine",
+        ),
+        None if name == MASS_SILENCE => (
+            CRITICAL,
+            "too many peers are silent".to_owned(),
+            "run `mesh presence list`, and check that those peers run and can reach the nodes",
+        ),
+        None if name == SLOW => (
+            WARNING,
+            format!("node {node} is too slow to serve"),
+            "check the disk latency and the CPU load of its machine",
+        ),
+        None => (
+            NOTICE,
+            format!("node {node} has the alarm {name}"),
+            "run `mesh alarms list`, and read that node's log",
+        ),
     };
-    finding(name, severity, summary, detail, &format!("see the runbook {runbook}"))
+    finding(name, severity, summary, detail, hint)
 }
 
 pub(super) fn of_forecast(forecast: DiskForecast) -> Option<Finding> {
@@ -142,7 +170,7 @@ pub(super) fn of_forecast(forecast: DiskForecast) -> Option<Finding> {
             NOTICE,
             format!("the history fills the disk of node {node} within {time}"),
             &format!("it has {held} MiB, and grows by {daily} MiB a day"),
-            "lower `retention.history`, or enlarge the disk: see the runbook disk-full",
+            "lower `retention.history`, or enlarge the disk",
         )
     })
 }

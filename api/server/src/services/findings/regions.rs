@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use prost_types::Timestamp;
 use proto::v1::{ReplicationStatus, replication_status::Cluster, status::Finding};
-use statemachine::{MeshState, record::ClusterPhase};
+use statemachine::{MeshState, State, cluster::FenceCause, record::ClusterPhase};
 
 use super::{CRITICAL, NOTICE, WARNING, finding};
 
@@ -55,7 +55,7 @@ pub(super) fn of_regions(
         }
     }
     if is_settled && status.outage.is_none() && !status.fencing_note.is_empty() {
-        let summary = "fencing is not as configured".to_owned();
+        let summary = "the protection against two active clusters (fencing) is not as configured".to_owned();
         found.push(finding(
             "FENCING_INCOMPLETE",
             NOTICE,
@@ -77,6 +77,20 @@ pub(super) fn of_regions(
         finding("FAILOVERS_LOW", NOTICE, summary.to_owned(), &warning, hint)
     }));
     found
+}
+
+/// Returns the finding of a cluster that has fenced itself, because the other regions know writes that it has lost.
+pub(super) fn of_rollback(state: &State) -> Option<Finding> {
+    if state.cluster.fence()?.cause != FenceCause::RolledBack {
+        return None;
+    }
+
+    let cluster = state.cluster.cluster()?;
+    let summary = format!("the disks of cluster {cluster} were rolled back, so it takes no writes and gives no leases");
+    let detail = "another region has kept the newer history";
+    let hint = "promote the region with the newer history in an emergency; `mesh replication status` there names the \
+                command";
+    Some(finding("ROLLED_BACK", CRITICAL, summary, detail, hint))
 }
 
 fn of_cluster(row: &Cluster, is_active: bool, silence: Duration, lag_max: Option<Duration>) -> Option<Finding> {

@@ -1,6 +1,7 @@
 //! `JoinService`
 
 mod endpoint;
+mod unsaved;
 
 use std::time::Duration;
 
@@ -10,10 +11,10 @@ use proto::{
     v1::{self, join_service_server::JoinService},
 };
 use statemachine::{
-    Command, JoinPeer, JoinPeerWithLease, JoinPeerWithRanges, LeavePeer, PeerId, Record, Rejection, ReportCrash,
-    ServiceId,
+    Command, JoinPeer, JoinPeerWithLease, JoinPeerWithRanges, JoinPeerWithRules, LeavePeer, MeshState, PeerId, Record,
+    Rejection, ReportCrash, ServiceId,
     presence::{ReplicatedHealth, Terms},
-    record::{PeerSpec, WEIGHT_DEFAULT},
+    record::{PeerRules, PeerSpec, WEIGHT_DEFAULT},
 };
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
@@ -24,7 +25,12 @@ use crate::{
     auth::peer_secret::PeerSecret,
     call::Call,
     mutate::MutationContext,
-    services::{Api, auth::forbid_caching},
+    services::{
+        Api, REQUEST_RULES_LEVEL,
+        auth::forbid_caching,
+        namespaces::{namespace_id, request_rules, service_id},
+        presence::rollback::revision_of_mark,
+    },
     wire::convert,
 };
 
@@ -32,10 +38,6 @@ use crate::{
 pub(crate) const JOIN_LEVEL: u32 = 3;
 /// The feature level that introduced a process's own lease, the wait for its successor, and elastic namespaces.
 const RECOVERY_LEVEL: u32 = 4;
-
-pub(in crate::services) fn service_id(text: &str) -> Result<ServiceId, Error> {
-    ServiceId::new(text).map_err(|error| Error::invalid("service", error.to_string()))
-}
 
 #[tonic::async_trait]
 impl JoinService for Api {
@@ -64,22 +66,68 @@ impl JoinService for Api {
         };
         self.core.mutate(request, command).await
     }
+
+    async fn report_unsaved(&self, request: Request<v1::ReportUnsavedRequest>) -> Result<Response<v1::Peer>, Status> {
+        let call = Call::of(&request)?;
+        let command = |message: v1::ReportUnsavedRequest| Ok(self.unsaved_command(&call, &message)?.into());
+        self.core.mutate(request, command).await
+    }
 }
 
 impl Api {
     async fn join(
         &self,
         context: MutationContext,
+        message: v1::JoinPeerRequest,
+    ) -> Result<Response<v1::JoinPeerResponse>, Error> {
+        let service = service_id(&message.service)?;
+        self.check_service(&context.call, &service)?;
+
+        let result = self.admit_peer(&context, service.clone(), message).await;
+        if let Err(error) = &result
+            && !context.is_dry_run()
+        {
+            self.note_refused_join(&context.call, &service, error);
+        }
+        result
+    }
+
+    /// Makes a refusal known to the status. The failures of the mesh itself have other findings.
+    fn note_refused_join(&self, call: &Call, service: &ServiceId, error: &Error) {
+        let is_failure = matches!(
+            error.code(),
+            Code::NotLeader | Code::NotActive | Code::Unavailable | Code::DeadlineExceeded | Code::Internal
+        );
+        if is_failure || !self.core.handle.view().state().mesh.has_service(service) {
+            return;
+        }
+
+        if self.core.is_leader() {
+            self.incidents.note_refusal(service, error, self.core.clock.wall_ms());
+        } else {
+            self.core
+                .report_refused_process(call.audit_source(), &call.method.action, service, error);
+        }
+    }
+
+    async fn admit_peer(
+        &self,
+        context: &MutationContext,
+        service: ServiceId,
         mut message: v1::JoinPeerRequest,
     ) -> Result<Response<v1::JoinPeerResponse>, Error> {
         let call = &context.call;
-        let service = service_id(&message.service)?;
-        self.check_service(call, &service)?;
         let nonce = nonce(&message.nonce)?;
         let lease_ms = milliseconds("lease", message.lease)?;
         let (accepts_ranges, mark) = (message.accepts_ranges, std::mem::take(&mut message.history_mark));
+        let requests = peer_rules(&message)?;
         let (id, spec) = self.name_and_spec(&service, &nonce, message)?;
-        let current = self.feature_level(call, JOIN_LEVEL).await?;
+        let wanted_level = if requests.is_some() {
+            REQUEST_RULES_LEVEL
+        } else {
+            JOIN_LEVEL
+        };
+        let current = self.feature_level(call, wanted_level).await?;
         if current < JOIN_LEVEL {
             return Err(Rejection::FeatureLevelTooLow {
                 needed: JOIN_LEVEL,
@@ -91,6 +139,7 @@ impl Api {
             self.count_join(call, &service)?;
             self.check_joiner_history(call, &service, &id, &mark).await?;
         }
+        let lease_ms = lease_ms.or_else(|| join_lease_ms(&self.core.handle.view().state().mesh, &service));
         let secret = PeerSecret::derive(self.core.mesh(), id.clone(), &nonce);
         let join = JoinPeer {
             expired_since_ms: self.expired_since_ms(&id),
@@ -100,15 +149,21 @@ impl Api {
             secret_hash: secret.hash(),
             credential_issued_s: call.principal.issued_s,
         };
-        let usual_ms = self.core.handle.view().state().mesh.settings().join_lease_ms;
-        let lease_ms = lease_ms.or((usual_ms < Terms::lease_max_ms()).then_some(usual_ms));
-        let command: Command = match lease_ms {
+        let command: Command = match (requests, lease_ms) {
+            (Some(requests), _) if current >= REQUEST_RULES_LEVEL => JoinPeerWithRules {
+                join,
+                lease_ms,
+                accepts_ranges,
+                requests,
+                last_heartbeat: revision_of_mark(&mark),
+            }
+            .into(),
             _ if current < RECOVERY_LEVEL => join.into(),
             _ if accepts_ranges => JoinPeerWithRanges { join, lease_ms }.into(),
-            Some(lease_ms) => JoinPeerWithLease { join, lease_ms }.into(),
-            None => join.into(),
+            (_, Some(lease_ms)) => JoinPeerWithLease { join, lease_ms }.into(),
+            (_, None) => join.into(),
         };
-        let result = self.core.execute(&context, command).await?;
+        let result = self.core.execute(context, command).await?;
         let Record::Peer(peer) = &result.record else {
             return Err(Error::internal("a join returned a record that is not a peer"));
         };
@@ -215,6 +270,24 @@ impl Api {
         let is_expired = self.core.presence.lease_expired(id, ReplicatedHealth::of(peer), now_ms);
         is_expired.then_some(peer.health_since_ms)
     }
+}
+
+/// Returns `join.lease`, if it limits the lease of a process that asks for none. Declared leases take its place.
+fn join_lease_ms(mesh: &MeshState, service: &ServiceId) -> Option<u64> {
+    let lease_ms = mesh.settings().join_lease_ms;
+    let mut namespaces = mesh.namespaces_of_service(service.as_str());
+    let applies = lease_ms < Terms::lease_max_ms() && namespaces.any(|namespace| namespace.lease_ms().is_none());
+    applies.then_some(lease_ms)
+}
+
+/// Returns the request rules that a join reports, if it has any.
+fn peer_rules(message: &v1::JoinPeerRequest) -> Result<Option<PeerRules>, Error> {
+    let rules = message.requests.as_ref().map(request_rules).transpose()?;
+    let Some(rules) = rules.filter(|rules| !rules.is_empty()) else {
+        return Ok(None);
+    };
+    let namespace = namespace_id("requestsNamespace", &message.requests_namespace)?;
+    Ok(Some(PeerRules { namespace, rules }))
 }
 
 fn milliseconds(field: &str, given: Option<prost_types::Duration>) -> Result<Option<u64>, Error> {

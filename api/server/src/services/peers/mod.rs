@@ -1,5 +1,6 @@
 //! `PeerService`
 
+pub(super) mod incidents;
 pub(crate) mod join;
 
 use proto::v1::{self, peer_service_server::PeerService};

@@ -27,7 +27,7 @@ pub(super) fn parse(failures: Vec<v1::ShardFailure>) -> Vec<ShardFailure> {
 }
 
 /// Shortens a peer's message, and removes its control characters.
-pub(super) fn printable(text: &str) -> String {
+pub(in crate::services) fn printable(text: &str) -> String {
     let chars = text.chars().map(|c| if c.is_control() { ' ' } else { c });
     chars.take(FAILURE_CHARS_MAX).collect()
 }

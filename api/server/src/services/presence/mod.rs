@@ -1,13 +1,14 @@
 //! `PresenceService`
 
-mod failures;
+pub(super) mod failures;
 mod heat;
 mod hottest;
 mod load_split;
 mod obstacles;
 mod outdated;
 mod ranges;
-mod rollback;
+mod requests;
+pub(super) mod rollback;
 mod shard_loads;
 pub(super) mod stream;
 
@@ -17,7 +18,7 @@ use proto::v1::{self, presence_service_server::PresenceService};
 use statemachine::{
     ClusterId, MeshState, PeerId, Revision,
     presence::{
-        Condition, HeartbeatState, KEEPING_LEVEL, MassSilence, RangeLoad, ReplicatedHealth, Report, RequestCounts,
+        Condition, HeartbeatState, KEEPING_LEVEL, MassSilence, RangeLoad, ReplicatedHealth, Report,
         SUCCESSOR_INTERVAL_MS, TELEMETRY_MAX, TELEMETRY_NAME_BYTES_MAX, Terms,
     },
     record::{Health, Peer, Topology},
@@ -44,6 +45,13 @@ impl PresenceService for Api {
         request: Request<v1::HeartbeatRequest>,
     ) -> Result<Response<v1::HeartbeatResponse>, Status> {
         self.serve_rpc(request, |rpc| self.handle_heartbeat(rpc)).await
+    }
+
+    async fn report_requests(
+        &self,
+        request: Request<v1::ReportRequestsRequest>,
+    ) -> Result<Response<v1::ReportRequestsResponse>, Status> {
+        self.serve_rpc(request, |rpc| self.record_proxy_requests(rpc)).await
     }
 
     async fn list_presence(
@@ -141,8 +149,8 @@ impl Api {
                 .get_or_create(&HeartbeatLabels { lease })
                 .inc()
         };
-        let terms = Terms::of(mesh.settings()).with_lease(peer.recovery().lease_ms);
         if let PeerView::OutdatedSince(since_ms) = peer_view
+            && let terms = Terms::of_peer(mesh, peer)
             && received_ms.saturating_sub(since_ms) >= terms.lease_ms
         {
             // The peer cannot serve, so it counts as silent. Its shards move once it is declared dead.
@@ -271,6 +279,8 @@ fn parse_report(message: v1::HeartbeatRequest) -> Result<Report, Error> {
         requests,
         obstacles,
         lease_epoch,
+        stuck_map,
+        seen_epoch,
     } = message;
     let hottest = hottest::parse(&hottest)?;
     let condition = match v1::presence::Condition::try_from(condition) {
@@ -311,16 +321,14 @@ fn parse_report(message: v1::HeartbeatRequest) -> Result<Report, Error> {
         load,
         telemetry: telemetry.into_iter().collect::<BTreeMap<_, _>>(),
         seen_revision: Revision(seen_revision),
+        seen_epoch,
         lease_epoch,
         hottest,
         failures: failures::parse(failures),
         range_loads: ranges::parse(&range_loads),
-        requests: requests.map(|counts| RequestCounts {
-            ended: counts.ended,
-            failed: counts.failed,
-            latency_p99_us: counts.latency_p99_us,
-        }),
+        requests: requests.map(requests::parse),
         obstacles: obstacles::parse(&obstacles),
+        stuck_map: failures::printable(&stuck_map),
     })
 }
 

@@ -1,10 +1,7 @@
 //! The obstacles that a heartbeat names.
 
 use proto::v1::{self, obstacle::Kind};
-use statemachine::{
-    Revision,
-    presence::{Obstacle, ObstacleKind},
-};
+use statemachine::presence::{Obstacle, ObstacleKind};
 
 use super::failures::printable;
 use crate::wire::convert;
@@ -42,6 +39,5 @@ fn parse_one(obstacle: &v1::Obstacle) -> Option<Obstacle> {
             None => None,
         },
         detail: printable(&obstacle.detail),
-        seen_revision: Revision(obstacle.seen_revision),
     })
 }

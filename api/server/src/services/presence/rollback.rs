@@ -26,6 +26,11 @@ fn prefix(bytes: &[u8]) -> u64 {
     bytes.first_chunk().copied().map_or(0, u64::from_be_bytes)
 }
 
+/// Returns the revision at which an encoded mark was given out.
+pub(in crate::services) fn revision_of_mark(mark: &[u8]) -> Option<Revision> {
+    HistoryMark::decode(mark).map(|mark| Revision(mark.revision))
+}
+
 impl HistoryMark {
     pub(super) fn of(mesh: &MeshState) -> Self {
         let first = mesh.timelines().first();

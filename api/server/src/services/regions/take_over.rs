@@ -37,6 +37,13 @@ impl Api {
             return self.run_on_cluster(&context, retry, None).await;
         }
         self.check_conditions(&context, &view)?;
+        let mesh = &view.state().mesh;
+        mesh.check_ticket(
+            &context.call.method.action,
+            &protection::FAILOVER,
+            &context.origin.ticket,
+        )
+        .map_err(|rejection| self.refuse_on_cluster(&context, &id, rejection))?;
         let has_voters = view
             .state()
             .mesh

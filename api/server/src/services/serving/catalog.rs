@@ -3,10 +3,10 @@
 use std::{collections::BTreeMap, ops::Range, sync::Arc};
 
 use proto::v1::service::Peers;
+use serving::{Cause, Group, Judge, Live, Outage, Survey, Traffic};
 use statemachine::{
     MeshState,
     record::{Health, Namespace, NamespacePhase},
-    serving::{Cause, Group, Judge, Live, Outage, Survey, Traffic},
 };
 
 /// The services at one moment. A service exists while it has a namespace.
@@ -84,6 +84,11 @@ impl<'a> Catalog<'a> {
 
     pub(super) fn traffic(&self, service: &str) -> Option<&Traffic> {
         self.live.as_ref()?.traffic.get(service)
+    }
+
+    /// Returns `None` unless the service's peers run a process for each key.
+    pub(super) fn awake_keys(&self, service: &str) -> Option<u64> {
+        Some(self.live.as_ref()?.key_processes.get(service)?.awake)
     }
 
     pub(super) fn peers(&self, service: &str) -> Peers {

@@ -7,7 +7,8 @@ use prometheus_client::{
     encoding::{DescriptorEncoder, EncodeMetric},
     metrics::{MetricType, counter::ConstCounter, gauge::ConstGauge},
 };
-use statemachine::serving::State;
+use serving::State;
+use statemachine::presence::RequestCounts;
 
 use super::{
     catalog::Catalog,
@@ -17,6 +18,47 @@ use crate::services::Api;
 
 /// The labels of one series, and its value.
 type Series<'a> = (Vec<(&'static str, &'a str)>, f64);
+
+/// A counter of requests: its name, its help and its value.
+type RequestCounter = (&'static str, &'static str, fn(&RequestCounts) -> u64);
+
+const COUNTERS: [RequestCounter; 7] = [
+    (
+        "meshkit_service_requests",
+        "Requests that a service's peers and proxies reported to this node",
+        |counts| counts.ended,
+    ),
+    (
+        "meshkit_service_requests_failed",
+        "Reported requests that got a server's error, or no response in time",
+        |counts| counts.failed,
+    ),
+    (
+        "meshkit_service_requests_server_error",
+        "Failed requests that the service answered with an error, broke off or left unanswered",
+        |counts| counts.server_errors,
+    ),
+    (
+        "meshkit_service_requests_abandoned",
+        "Failed requests whose client gave up before the response",
+        |counts| counts.abandoned,
+    ),
+    (
+        "meshkit_service_requests_undelivered",
+        "Failed requests that could not be delivered to the service of their key's owner",
+        |counts| counts.undelivered,
+    ),
+    (
+        "meshkit_service_requests_overloaded",
+        "Failed requests that were refused because the service had too many already",
+        |counts| counts.overloaded,
+    ),
+    (
+        "meshkit_service_requests_keyless",
+        "Requests that were refused because they had no readable key",
+        |counts| counts.keyless,
+    ),
+];
 
 #[derive(Debug)]
 pub(super) struct Metrics(pub(super) Weak<Api>);
@@ -49,6 +91,11 @@ impl Collector for Metrics {
                 "The 99th percentile of the response time of a service's slowest peer",
                 latencies(&catalog),
             ),
+            (
+                "meshkit_service_awake_keys",
+                "The keys that have a process now, if a service runs one for each key",
+                awake_keys(&catalog),
+            ),
         ];
         for (name, help, series) in gauges.into_iter().filter(|(_, _, series)| !series.is_empty()) {
             let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Gauge)?;
@@ -60,22 +107,10 @@ impl Collector for Metrics {
         if counters.is_empty() {
             return Ok(());
         }
-        for (name, help, only_failed) in [
-            (
-                "meshkit_service_requests",
-                "Requests that a service's peers reported to this node",
-                false,
-            ),
-            (
-                "meshkit_service_requests_failed",
-                "Reported requests that got a server's error, or no response in time",
-                true,
-            ),
-        ] {
+        for (name, help, count) in COUNTERS {
             let mut metric = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
-            for (service, requests) in &counters {
-                let count = if only_failed { requests.failed } else { requests.ended };
-                ConstCounter::new(count).encode(metric.encode_family(&[("service", service.as_str())])?)?;
+            for (service, counts) in &counters {
+                ConstCounter::new(count(counts)).encode(metric.encode_family(&[("service", service.as_str())])?)?;
             }
         }
         Ok(())
@@ -152,10 +187,18 @@ fn peers<'a>(catalog: &Catalog<'a>) -> Vec<Series<'a>> {
 
 fn latencies<'a>(catalog: &Catalog<'a>) -> Vec<Series<'a>> {
     let series = catalog.names().filter_map(|name| {
-        let seconds = f64::from(catalog.traffic(name)?.latency_p99_us) / 1e6;
+        let seconds = f64::from(catalog.traffic(name)?.recent.latency_p99_us) / 1e6;
         Some((vec![("service", name)], seconds))
     });
     bound(highest_first(series), f64::max)
+}
+
+/// A service whose keys all sleep keeps its series, because an autoscaler must see that 0.
+fn awake_keys<'a>(catalog: &Catalog<'a>) -> Vec<Series<'a>> {
+    let series = catalog
+        .names()
+        .filter_map(|name| Some((vec![("service", name)], catalog.awake_keys(name)? as f64)));
+    bound(series.collect(), f64::add)
 }
 
 /// Sorts series by falling value, and drops those of 0.

@@ -8,12 +8,13 @@ mod trends;
 use std::{sync::Arc, time::Duration};
 
 use proto::v1::{self, serving_service_server::ServingService};
-use statemachine::{MeshState, ServiceId, serving::Outage};
+use serving::Outage;
+use statemachine::{MeshState, ServiceId};
 use tonic::{Request, Response, Status};
 
 pub(super) use self::trends::Trends;
 use self::{catalog::Catalog, summary::Summaries};
-use super::{Api, ServiceRequest, peers::join::service_id};
+use super::{Api, ServiceRequest, namespaces::service_id};
 use crate::{
     Error,
     auth::rights::Reach,

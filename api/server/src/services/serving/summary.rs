@@ -3,10 +3,8 @@
 use std::collections::BTreeMap;
 
 use proto::v1::{self, service, status::Finding};
-use statemachine::{
-    record::{MoveStep, Namespace, Shard},
-    serving::Coverage,
-};
+use serving::Coverage;
+use statemachine::record::{MoveStep, Namespace, Shard};
 
 use super::{
     catalog::Catalog,
@@ -76,6 +74,7 @@ impl<'a> Summaries<'a> {
                 .collect(),
             findings,
             last_hour: self.trends.last_hour(name),
+            awake_keys: u32::try_from(catalog.awake_keys(name).unwrap_or(0)).unwrap_or(u32::MAX),
         })
     }
 

@@ -8,7 +8,8 @@ use std::{
 
 use parking_lot::Mutex;
 use proto::v1::service;
-use statemachine::serving::Traffic;
+use serving::Traffic;
+use statemachine::presence::RequestCounts;
 
 use crate::wire::convert;
 
@@ -24,37 +25,39 @@ const MINUTES: u64 = 60;
 /// The requests of a period.
 #[derive(Debug, Default, Clone, Copy)]
 pub(super) struct Requests {
-    pub(super) ended: u64,
-    pub(super) failed: u64,
+    counts: RequestCounts,
     period_ms: u64,
-    latency_p99_us: u32,
 }
 
 impl Requests {
     pub(super) fn recent(traffic: &Traffic) -> Self {
         Self {
-            ended: traffic.ended,
-            failed: traffic.failed,
+            counts: traffic.recent,
             period_ms: traffic.window_ms,
-            latency_p99_us: traffic.latency_p99_us,
         }
     }
 
     fn add(&mut self, other: Self) {
-        self.ended = self.ended.saturating_add(other.ended);
-        self.failed = self.failed.saturating_add(other.failed);
+        self.counts = self.counts.plus(other.counts);
         self.period_ms += other.period_ms;
-        self.latency_p99_us = self.latency_p99_us.max(other.latency_p99_us);
     }
 
     /// Returns the rates, unless the period is empty.
     pub(super) fn rates(self) -> Option<service::Traffic> {
+        let counts = self.counts;
         let rate = |count: u64| count as f64 * 1e3 / self.period_ms as f64;
-        let latency = Duration::from_micros(self.latency_p99_us.into());
+        let latency = Duration::from_micros(counts.latency_p99_us.into());
+        let has_latency = counts.ended > 0 && !latency.is_zero();
+
         (self.period_ms > 0).then(|| service::Traffic {
-            requests_per_second: rate(self.ended),
-            errors_per_second: rate(self.failed),
-            latency_p99: latency.try_into().ok().filter(|_| self.ended > 0 && !latency.is_zero()),
+            requests_per_second: rate(counts.ended),
+            errors_per_second: rate(counts.failed),
+            latency_p99: if has_latency { latency.try_into().ok() } else { None },
+            server_errors_per_second: rate(counts.server_errors),
+            abandoned_per_second: rate(counts.abandoned),
+            undelivered_per_second: rate(counts.undelivered),
+            overloaded_per_second: rate(counts.overloaded),
+            keyless_per_second: rate(counts.keyless),
         })
     }
 }
@@ -70,8 +73,8 @@ struct Minute {
 #[derive(Default)]
 struct Trend {
     minutes: VecDeque<Minute>,
-    /// The leader's totals of ended and failed requests at the last sample.
-    totals: (u64, u64),
+    /// The leader's totals at the last sample.
+    totals: RequestCounts,
 }
 
 impl Trend {
@@ -79,13 +82,13 @@ impl Trend {
     fn advance(&mut self, traffic: Option<&Traffic>, period_ms: u64) -> Option<Requests> {
         let before = std::mem::take(&mut self.totals);
         let traffic = traffic?;
-        self.totals = (traffic.ended_total, traffic.failed_total);
-        Some(Requests {
-            ended: traffic.ended_total.saturating_sub(before.0),
-            failed: traffic.failed_total.saturating_sub(before.1),
-            period_ms,
-            latency_p99_us: traffic.latency_p99_us,
-        })
+        self.totals = traffic.total;
+
+        let counts = RequestCounts {
+            latency_p99_us: traffic.recent.latency_p99_us,
+            ..traffic.total.since(before)
+        };
+        Some(Requests { counts, period_ms })
     }
 
     fn add(&mut self, sample: Minute) {
@@ -109,7 +112,7 @@ struct Samples {
     last_wall_ms: Option<u64>,
     services: BTreeMap<String, Trend>,
     /// By metric label. A count never changes its label, so that no series jumps.
-    counters: BTreeMap<String, Requests>,
+    counters: BTreeMap<String, RequestCounts>,
 }
 
 /// The samples of all services.
@@ -134,7 +137,8 @@ impl Trends {
             if let Some(requests) = requests {
                 let has_room = counters.contains_key(name) || counters.len() < SERIES_MAX - 1;
                 let label = if has_room { name } else { OTHER };
-                counters.entry(label.to_owned()).or_default().add(requests);
+                let counter = counters.entry(label.to_owned()).or_default();
+                *counter = counter.plus(requests.counts);
             }
             trend.add(Minute {
                 number: wall_ms / MINUTE_MS,
@@ -186,7 +190,7 @@ impl Trends {
     }
 
     /// Returns the requests that were reported while this process led, by metric label.
-    pub(super) fn counters(&self) -> BTreeMap<String, Requests> {
+    pub(super) fn counters(&self) -> BTreeMap<String, RequestCounts> {
         self.0.lock().counters.clone()
     }
 }
@@ -195,9 +199,12 @@ impl Trends {
 mod tests {
     use super::*;
 
-    fn traffic(ended_total: u64) -> Traffic {
+    fn traffic(ended: u64) -> Traffic {
         Traffic {
-            ended_total,
+            total: RequestCounts {
+                ended,
+                ..RequestCounts::default()
+            },
             ..Traffic::default()
         }
     }

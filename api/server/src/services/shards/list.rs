@@ -11,11 +11,11 @@ use proto::{
     codec::Wire as _,
     v1::{self, list_shards_request::Sort},
 };
+use serving::{Judge, Outage};
 use statemachine::{
     Epoch, MeshState, NamespaceId, PeerId, Revision,
     record::{Shard, ShardId, ShardStatus},
     selector::Selector,
-    serving::{Judge, Outage},
 };
 use tonic::Response;
 

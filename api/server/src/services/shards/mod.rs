@@ -17,10 +17,10 @@ use proto::{
     v1::{self, shard_service_server::ShardService},
 };
 use raft::{Consistency, View};
+use serving::Judge;
 use statemachine::{
     EndMoveStep, Epoch, HoldAction, HoldShard, MeshState, MoveShard, NamespaceId, PeerId, Record, Revision, StepEnd,
     record::{FencingToken, Kind, MoveStep, Namespace, Shard, ShardId},
-    serving::Judge,
     strategy,
 };
 use tonic::{Request, Response, Status};

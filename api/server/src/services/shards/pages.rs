@@ -6,7 +6,8 @@
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use statemachine::{Epoch, Hash, Position, audit, record::Shard, serving::Outage};
+use serving::Outage;
+use statemachine::{Epoch, Hash, Position, audit, record::Shard};
 use tokio::time::Instant;
 
 use crate::{read::paging::PageQuery, wire::encoded::EncodedResponse};

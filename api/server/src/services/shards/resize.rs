@@ -53,12 +53,14 @@ impl Api {
     fn check_not_kept(&self, context: &MutationContext, mesh: &MeshState, id: &ShardId) -> Result<(), Error> {
         let presence = &self.core.presence;
         let owner = mesh.shard(id).and_then(|shard| shard.range.and(shard.owner.clone()));
-        let Some(peer) = owner.filter(|_| presence.are_leases_paused() && !context.is_retry(mesh)) else {
+        let (Some(peer), Some(namespace)) = (owner, mesh.namespace(&id.namespace)) else {
             return Ok(());
         };
+        if !presence.are_leases_paused(namespace.service_name()) || context.is_retry(mesh) {
+            return Ok(());
+        }
         let heard = presence.heard(std::slice::from_ref(&peer)).pop().flatten();
-        let ownership = mesh.namespace(&id.namespace).map(|namespace| namespace.ownership);
-        if ownership == Some(Ownership::Exclusive) && heard.is_some_and(|state| state.report.lease_epoch == 0) {
+        if namespace.ownership == Ownership::Exclusive && heard.is_some_and(|state| state.report.lease_epoch == 0) {
             return Ok(());
         }
         let (shard, why) = (id.clone(), "in the pause of leases".to_owned());

@@ -1,6 +1,6 @@
 //! `ExplainKey`: a key's owners and outages, derived from the history.
 //!
-//! It reads only the revisions that changed the key's own records. [`statemachine::serving`] alone decides about outages.
+//! It reads only the revisions that changed the key's own records. [`serving`] alone decides about outages.
 
 mod changes;
 mod observed;
@@ -8,6 +8,8 @@ mod outages;
 mod reader;
 mod records;
 mod timeline;
+mod unsaved;
+mod unwatched;
 
 use std::sync::Arc;
 
@@ -19,12 +21,12 @@ use statemachine::{
 };
 use tonic::Response;
 
-pub(super) use self::reader::Reader;
 use self::{
     observed::Versions,
     records::{Key, Records},
-    timeline::{Inquiry, format_time},
+    timeline::Inquiry,
 };
+pub(super) use self::{reader::Reader, timeline::format_time};
 use super::{
     Api, ServiceRequest,
     audit::timestamp_ms,
@@ -48,7 +50,12 @@ impl Api {
         let (call, key) = (&rpc.call, parse_key(&rpc.message)?);
         let at_ms = timestamp_ms("at", rpc.message.at.as_ref())?;
         let period_ms = duration_ms("since", rpc.message.since)?.unwrap_or(PERIOD_MS);
-        let view = self.view(&rpc).await?;
+        // The question matters most during an outage, so a node without a quorum answers from its own state.
+        let view = tokio::select! {
+            biased;
+            () = self.quorum_loss.until_lasting() => self.core.handle.view(),
+            view = self.view(&rpc) => view?,
+        };
         let (mesh, head, reach) = (&view.state().mesh, view.position().revision, call.reach());
         let (mut floor, is_limited) = (view.oldest().max(Revision(1)), reach.is_limited());
         match require_namespace(mesh, &key.namespace) {
@@ -76,7 +83,7 @@ impl Api {
                 from_ms: to_ms.saturating_sub(period_ms),
                 to_ms,
                 now_ms,
-                unknown: Vec::from_iter(unknown),
+                unknown,
             };
             inquiry.run(&mut Reader::new(&view, cancellation))
         };
@@ -84,11 +91,15 @@ impl Api {
         Ok(self.respond_at(head, timeline))
     }
 
-    /// Returns the time up to which this node's history is complete, with a remark if the request goes beyond it.
-    fn end_of_history(&self, mesh: &MeshState, at_ms: Option<u64>) -> (u64, Option<String>) {
+    /// Returns the time up to which this node's history is complete, with remarks if the request goes beyond it.
+    fn end_of_history(&self, mesh: &MeshState, at_ms: Option<u64>) -> (u64, Vec<String>) {
         let (wall_ms, has_quorum) = (self.core.clock.wall_ms(), self.core.status.borrow().quorum.ok);
         let (end_ms, slack_ms, reason) = if !has_quorum {
-            (0, 0, "this node has no quorum")
+            (
+                0,
+                0,
+                "this node has no quorum, and answers from its own copy of the history",
+            )
         } else if self.core.is_standby() {
             let age_ms = u64::try_from(self.core.staleness().as_millis()).unwrap_or(u64::MAX);
             (wall_ms.saturating_sub(age_ms), 0, "this cluster is not the active one")
@@ -96,11 +107,13 @@ impl Api {
             (wall_ms, AHEAD_MS, "that is the present")
         };
         let end_ms = end_ms.max(mesh.stamp().wall_ms);
-        let is_beyond = at_ms.unwrap_or(wall_ms) > end_ms + slack_ms;
-        (
-            end_ms,
-            is_beyond.then(|| format!("The period ends at {}, because {reason}.", format_time(end_ms))),
-        )
+        if at_ms.unwrap_or(wall_ms) <= end_ms + slack_ms {
+            return (end_ms, Vec::new());
+        }
+
+        let mut remarks = vec![format!("The period ends at {}, because {reason}.", format_time(end_ms))];
+        remarks.extend(self.describe_end_of_leases());
+        (end_ms, remarks)
     }
 }
 

@@ -104,7 +104,7 @@ impl<'a> Versions<'a> {
             .list
             .iter()
             .filter(|_| !statemachine::is_planted("forgotten-observations"));
-        Observations::of_key(&self.key.namespace, self.key.hash, versions.map(|version| &**version))
+        serving::observations_of_key(&self.key.namespace, self.key.hash, versions.map(|version| &**version))
     }
 
     /// Returns true if a version that was in force during a period lacked room for some reports.

@@ -1,24 +1,16 @@
-//! Replays [`statemachine::serving`] over a key's records, and joins the results into intervals.
+//! Replays [`serving`] over a key's records, and joins the results into intervals.
 
-use proto::v1::key_timeline;
-use statemachine::{
-    record::{Cause, Observations},
-    serving::{Outage, State},
-};
+use proto::v1::{self, Serving, key_timeline};
+use serving::{Outage, State};
+use statemachine::record::{Cause, Observations};
 
 use super::records::Records;
 use crate::wire::convert;
 
 /// Maximum number of causes that are shown after an outage's first.
 const LATER_CAUSES_MAX: usize = 64;
-/// Up to this number, short repetitions are shown too.
-const FEW_CAUSES_MAX: usize = 16;
-/// A shorter change is part of every round of a crash loop.
-const CHANGE_MIN_MS: u64 = 3_000;
-/// That time doubles until few enough causes are left. After so many steps it exceeds a month.
-const DOUBLINGS_MAX: u32 = 21;
-/// A shorter doubt is part of every move.
-const DOUBT_MIN_MS: u64 = 1_000;
+/// Every move makes its shard uncertain for a moment, so a shorter uncertainty is left out.
+const UNCERTAINTY_MIN_MS: u64 = 1_000;
 /// An owner that crashes this soon after an outage has not ended it.
 const RELAPSE_MS: u64 = 1_000;
 
@@ -59,47 +51,28 @@ impl Interval {
     }
 
     pub(super) fn has_too_many_causes(&self) -> bool {
-        self.later.len() > FEW_CAUSES_MAX
+        self.later.len() > LATER_CAUSES_MAX
     }
 
-    /// Returns the first time of each later cause, and each change that lasted. A wrong state misleads more than a wrong cause.
-    fn lasting_changes(&self, cause_min_ms: u64) -> Vec<&Outage> {
-        let state_min_ms = CHANGE_MIN_MS.max(cause_min_ms / 4);
-        let (mut shown, mut rest) = (Vec::<&Outage>::new(), self.later.as_slice());
-        let end_ms = |after: Option<&Outage>| after.map(|one| one.since_ms).or(self.until_ms).unwrap_or(u64::MAX);
-        for run in self.later.chunk_by(|one, next| one.state == next.state) {
-            let run_end_ms = end_ms(rest.get(run.len()));
-            for next in run {
-                rest = &rest[1..];
-                let is_change = shown.last().is_none_or(|last| match last.state == next.state {
-                    true => last.cause != next.cause && end_ms(rest.first()) >= next.since_ms + cause_min_ms,
-                    false => run_end_ms >= next.since_ms + state_min_ms,
-                });
-                let is_like = |one: &&Outage| (one.state, one.cause) == (next.state, next.cause);
-                if shown.len() <= LATER_CAUSES_MAX && (is_change || !shown.iter().any(is_like)) {
-                    shown.push(next);
-                }
-            }
-        }
-        shown
-    }
-
-    /// Converts the interval. If it has too many causes, the shortest repetitions count as the cause before them.
+    /// Converts the interval. Of too many causes it keeps the first and the last, with an uncertain entry between them.
     pub(super) fn to_message(&self) -> key_timeline::Outage {
-        let mut shown = match self.has_too_many_causes() {
-            true => self.lasting_changes(CHANGE_MIN_MS),
-            false => Vec::from_iter(&self.later),
-        };
-        for doublings in 1..DOUBLINGS_MAX {
-            if shown.len() > LATER_CAUSES_MAX {
-                shown = self.lasting_changes(CHANGE_MIN_MS << doublings);
-            }
+        let mut later_causes = Vec::from_iter(self.later.iter().map(Some).map(convert::serving));
+        if self.has_too_many_causes() {
+            let first_omitted = LATER_CAUSES_MAX / 2;
+            let omitted = first_omitted..later_causes.len() - (LATER_CAUSES_MAX - first_omitted - 1);
+            let placeholder = Serving {
+                state: v1::serving::State::Uncertain.into(),
+                detail: format!("{} further causes are left out", omitted.len()),
+                peer: String::new(),
+                ..later_causes[first_omitted].clone()
+            };
+            later_causes.splice(omitted, [placeholder]);
         }
-        shown.truncate(LATER_CAUSES_MAX);
+
         key_timeline::Outage {
             serving: Some(convert::serving(Some(&self.first))),
             until: self.until_ms.map(convert::time),
-            later_causes: shown.into_iter().map(Some).map(convert::serving).collect(),
+            later_causes,
         }
     }
 }
@@ -128,7 +101,7 @@ pub(super) fn replay(steps: &[Step], observed: &Observations, end_ms: u64) -> Ve
     intervals.retain(|one| {
         let is_long = one
             .until_ms
-            .is_none_or(|until_ms| until_ms >= one.first.since_ms + DOUBT_MIN_MS);
+            .is_none_or(|until_ms| until_ms >= one.first.since_ms + UNCERTAINTY_MIN_MS);
         is_long || one.causes().any(|cause| cause.state != State::Uncertain)
     });
     intervals
@@ -164,48 +137,38 @@ fn extend(intervals: &mut Vec<Interval>, at_ms: u64, outage: Option<Outage>) {
 mod tests {
     use super::*;
 
-    /// Returns the starts of the later causes that are shown, in seconds.
-    fn shown(causes: impl Iterator<Item = (u64, State, Cause)>, until: u64) -> Vec<i64> {
+    /// Returns the later causes of an outage whose cause changes in each of so many seconds.
+    fn later_causes(changes: u64) -> Vec<Serving> {
         let mut intervals = Vec::new();
-        for (second, state, cause) in causes {
+        for (second, cause) in (0..=changes).zip([Cause::OwnerCrashed, Cause::Starting].into_iter().cycle()) {
             let outage = Outage {
-                state,
+                state: State::Unserved,
                 cause,
                 since_ms: second * 1_000,
                 peer: None,
                 note: String::new(),
+                awaits_first_deploy: false,
+                lease_ms: None,
             };
             extend(&mut intervals, outage.since_ms, Some(outage));
         }
-        extend(&mut intervals, until * 1_000, None);
-        let shown = intervals[0].to_message().later_causes;
-        Vec::from_iter(shown.iter().map(|one| one.since.unwrap().seconds))
+        intervals[0].to_message().later_causes
+    }
+
+    fn starts(causes: &[Serving], state: v1::serving::State) -> Vec<i64> {
+        let causes = causes.iter().filter(|one| one.state() == state);
+        causes.map(|one| one.since.unwrap().seconds).collect()
     }
 
     #[test]
-    fn long_doubt_is_not_shown_as_the_outage_before_it_when_causes_are_left_out() {
-        let states = (0..=40).zip([State::Uncertain, State::Unserved].into_iter().cycle());
-        let causes = states.map(|(second, state)| match second {
-            39 => (second, state, Cause::CrashLoop),
-            _ => (second, state, Cause::Starting),
-        });
-        assert_eq!(shown(causes, 90), [1, 2, 39, 40]);
-    }
+    fn causes_beyond_the_limit_give_way_to_one_uncertain_entry_in_the_middle() {
+        let all = later_causes(64);
+        assert_eq!(starts(&all, v1::serving::State::Unserved), Vec::from_iter(1..=64));
 
-    #[test]
-    fn cause_that_returns_for_long_is_shown_after_any_number_of_short_ones() {
-        for step in [1, 3] {
-            let starts = (0..=80).map(|index| index * step).chain([300, 400]);
-            let causes = starts.zip([Cause::LeasesPaused, Cause::ControlPlaneDown].into_iter().cycle());
-            let shown = shown(causes.map(|(second, cause)| (second, State::Unserved, cause)), 500);
-            assert_eq!(shown[2..], [300, 400]);
-        }
-    }
-
-    #[test]
-    fn outage_of_ten_minutes_shows_each_change_of_ten_seconds() {
-        let states = (0..60).zip([State::Uncertain, State::Unserved].into_iter().cycle());
-        let causes = states.map(|(index, state)| (index * 10, state, Cause::ControlPlaneDown));
-        assert_eq!(shown(causes, 600).len(), 59);
+        let shortened = later_causes(200);
+        let kept = Vec::from_iter((1..=32).chain(170..=200));
+        assert_eq!(starts(&shortened, v1::serving::State::Unserved), kept);
+        assert_eq!(starts(&shortened, v1::serving::State::Uncertain), [33]);
+        assert_eq!(shortened[32].detail, "137 further causes are left out");
     }
 }

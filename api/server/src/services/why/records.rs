@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
+use serving::Facts;
 use statemachine::{
     Change, MeshState, NamespaceId, Record, RecordedUnit, Revision,
     record::{Config, HashRange, Kind, Namespace, NamespacePhase, Observations, Peer, Settings, Shard},
-    serving::Facts,
     strategy::{SHARDS_MAX, shard_of_hash},
 };
 

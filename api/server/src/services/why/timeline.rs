@@ -4,7 +4,6 @@ use proto::v1::{KeyTimeline, key_timeline::Change};
 use statemachine::{
     Record, Revision,
     record::{Kind, Observations, format_hash},
-    serving,
 };
 
 use super::{
@@ -13,6 +12,7 @@ use super::{
     outages::{self, Interval, Step},
     reader::{Reader, previous},
     records::{Key, Records, timeline_starts},
+    unsaved, unwatched,
 };
 use crate::{Error, wire::convert};
 
@@ -110,6 +110,17 @@ impl Inquiry<'_> {
             .drain(earlier.saturating_sub(1)..)
             .map(|(_, change)| change)
             .collect();
+
+        let reports = unsaved::read(reader.renew(), self.key, self.floor, at, self.from_ms)?;
+        if let Some(unread_ms) = reports.unread_ms {
+            self.unknown.push(format!(
+                "Reports of unsaved changes up to {} are left out, because there are too many. Ask again at that time.",
+                format_time(unread_ms)
+            ));
+        }
+        reports.insert_into(&mut timeline.changes);
+
+        timeline.unwatched = unwatched::read(reader.renew(), self.floor, at, self.from_ms..=self.to_ms)?;
         Ok(())
     }
 
@@ -228,7 +239,7 @@ impl Inquiry<'_> {
         }
         if intervals.iter().any(Interval::has_too_many_causes) {
             self.unknown
-                .push("An outage changed its cause too often, so repeated causes are left out.".to_owned());
+                .push("An outage changed its cause too often, so only its first and last causes are shown.".to_owned());
         }
         intervals
     }
@@ -236,11 +247,11 @@ impl Inquiry<'_> {
     fn note_level(&mut self, reader: &mut Reader<'_>, first: Revision) -> Result<(), Error> {
         let id = reader.view.state().mesh.mesh().map_or("", |mesh| mesh.id.as_str());
         if let Some(Record::Mesh(mesh)) = reader.record_at(Kind::Mesh, id, first)?
-            && mesh.feature_level < serving::LEVEL
+            && mesh.feature_level < Observations::LEVEL
         {
             self.unknown.push(format!(
                 "The period began below feature level {}, which is needed to record lost leases, slow starts and failing requests.",
-                serving::LEVEL
+                Observations::LEVEL
             ));
         }
         Ok(())
@@ -269,6 +280,6 @@ impl Inquiry<'_> {
 type TimedChange = (u64, Change);
 
 /// Formats a wall time as RFC 3339, in whole seconds.
-pub(super) fn format_time(wall_ms: u64) -> String {
+pub(in crate::services) fn format_time(wall_ms: u64) -> String {
     convert::time(wall_ms - wall_ms % 1_000).to_string()
 }

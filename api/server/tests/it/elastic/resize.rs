@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use statemachine::{
-    presence::{OutstandingLeases, ReplicatedHealth, Report, Terms},
+    presence::{Leases, Pause, ReplicatedHealth, Report, Terms},
     record::format_hash,
     strategy::key_hash,
 };
@@ -155,16 +155,10 @@ async fn split_waits_for_the_approval_of_its_namespace_which_stays_readable() {
     assert_eq!(decided["status"], "APPROVED");
 }
 
-fn pause_leases(world: &World, has_lost: bool) {
-    let outstanding = OutstandingLeases {
-        longest_ms: 0,
-        has_lost,
-    };
-    world.nodes[0]
-        .presence
-        .0
-        .lock()
-        .set_terms(Terms::default(), outstanding);
+fn pause_leases(world: &World, pause: Pause) {
+    let mut leases = Leases::default();
+    leases.usual.pause = pause;
+    world.nodes[0].presence.0.lock().set_terms(Terms::default(), leases);
 }
 
 /// Records a heartbeat of peer `a`.
@@ -186,7 +180,7 @@ async fn shards_that_may_be_served_are_not_resized_in_the_pause_of_leases() {
     let keyed = json!({ "idempotencyKey": "halve" });
     let halves = resize(&world, "5:split", keyed.clone()).await;
     assert_eq!(resize(&world, "6:split", json!({})).await[0]["shard"], 5);
-    pause_leases(&world, true);
+    pause_leases(&world, Pause::Running);
     assert_eq!(resize(&world, "5:split", keyed).await, halves);
 
     let unheard = post(&world, "1:split", json!({})).await.refused(409, "owner_not_ready");
@@ -200,6 +194,6 @@ async fn shards_that_may_be_served_are_not_resized_in_the_pause_of_leases() {
     resize(&world, "1:split", json!({})).await;
     let split_carts = || world.call(ADMIN, "POST", "/meshkit/shards/carts/0:split", Some(json!({})));
     split_carts().await.refused(409, "owner_not_ready");
-    pause_leases(&world, false);
+    pause_leases(&world, Pause::None);
     split_carts().await.expect(200);
 }

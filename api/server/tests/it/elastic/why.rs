@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use statemachine::{
-    EndMoveStep, LeavePeer, MeshState, ObservePeers, ObserveServing, RecoverMesh, ReportCrash, ShapeNamespace, StepEnd,
-    TimelineId,
-    record::{Cause, Health, Observation, Observations},
+    EndMoveStep, LeavePeer, MeshState, ObservePeers, ObserveServing, RecordUnwatched, RecoverMesh, ReportCrash,
+    ShapeNamespace, StepEnd, TimelineId,
+    record::{Cause, Health, Observation, Observations, UnwatchedPeriod},
 };
 
 use super::{KEY, create, join, orders, place, post};
@@ -315,4 +315,31 @@ async fn invalid_questions_are_refused() {
     ask("odrers&key=a").await.refused(404, "not_found");
     let future = ask("orders&key=a&at=9999-01-01T00:00:00Z").await.expect(200);
     assert!(column(&future["unknown"], "").contains("the present"), "{future}");
+}
+
+#[tokio::test]
+async fn unwatched_period_is_listed_also_for_a_time_before_its_first_commit() {
+    let world = orders().await;
+    let before = pause(&world).await;
+    pause(&world).await;
+    begin_move(&world, 11, "b").await;
+    let since_ms = pause(&world).await;
+    let mut period = UnwatchedPeriod {
+        since_ms,
+        lost_ms: since_ms,
+        until_ms: None,
+    };
+    propose(&world, RecordUnwatched { period }.into()).await;
+    assert_eq!(
+        get(&world, PATH).await["unwatched"],
+        json!([{ "since": time(since_ms) }])
+    );
+
+    let until_ms = pause(&world).await;
+    period.until_ms = Some(until_ms);
+    propose(&world, RecordUnwatched { period }.into()).await;
+    let listed = json!([{ "since": time(since_ms), "until": time(until_ms) }]);
+    assert_eq!(get(&world, PATH).await["unwatched"], listed);
+    assert_eq!(why_at(&world, since_ms).await["unwatched"], listed);
+    assert_eq!(why_at(&world, before).await["unwatched"], json!([]));
 }

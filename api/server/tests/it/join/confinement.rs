@@ -30,7 +30,7 @@ async fn shape(world: &World, namespace: &Value, placements: Vec<Placement>) {
 }
 
 /// Creates a namespace whose shards belong to a joined peer with the service's name.
-async fn serve(world: &World, id: &str, service: &str, ownership: &str) {
+pub(super) async fn serve(world: &World, id: &str, service: &str, ownership: &str) {
     let namespace = create(world, id, service, ownership).await;
     Caller::admin(world).join(service, service, 1).await;
     let seen = vec![(service.parse().unwrap(), Health::Unknown, Health::Alive)];
@@ -42,7 +42,7 @@ async fn serve(world: &World, id: &str, service: &str, ownership: &str) {
     shape(world, &namespace, vec![placement; 2]).await;
 }
 
-async fn delete_carts(world: &World) {
+pub(super) async fn delete_carts(world: &World) {
     // The owner leaves first, so that the deletion has no lease to wait for.
     let owner = Caller::admin(world).join("shop", "shop", 1).await;
     owner.peer("shop:leave").await.expect(200);
@@ -73,7 +73,8 @@ async fn join_credential_reads_only_the_map_of_its_service() {
     allowed.sort_unstable();
     assert_eq!(
         allowed.join(" "),
-        "auth.actions auth.can-i namespaces.get namespaces.watch peers.join shards.locate shards.watch"
+        "auth.actions auth.can-i namespaces.forwarding_key namespaces.get namespaces.report_requests \
+         namespaces.watch peers.join shards.locate shards.watch"
     );
     for path in [SHARDS, NAMESPACE, LOCATE, "/meshkit/namespaces/carts"] {
         shop.get(&path.replace("carts", "shop"))

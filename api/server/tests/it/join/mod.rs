@@ -1,10 +1,14 @@
 //! Joining, peer secrets and the scope `mesh.join`.
 
 mod confinement;
+mod forwarding_key;
+mod request_rules;
 mod requests;
 mod rollback;
+mod routers;
 mod secrets;
 mod stream;
+mod unsaved;
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
@@ -14,7 +18,7 @@ use serde_json::{Value, json};
 
 use crate::{
     watches::Events,
-    world::{ADMIN, TestResponse, World},
+    world::{ADMIN, TestResponse, World, until},
 };
 
 const JOIN: &str = "/meshkit/services/orders:join";
@@ -97,6 +101,17 @@ impl<'a> Caller<'a> {
         let token = events.next_non_progress().await.id.unwrap_or_default();
         (events, token)
     }
+}
+
+/// Waits until the status has a finding, or no longer has it. The status is cached for up to a second.
+async fn finding(world: &World, name: &str, is_expected: bool) -> Value {
+    let find = async || {
+        let status = Caller::admin(world).get("/meshkit/status").await.expect(200);
+        let mut findings = status["findings"].as_array().into_iter().flatten();
+        findings.find(|finding| finding["name"] == name).cloned()
+    };
+    until(name, || async { find().await.is_some() == is_expected }).await;
+    find().await.unwrap_or_default()
 }
 
 fn process(id: &str, nonce: u8) -> Value {

@@ -271,6 +271,22 @@ async fn emergency_promotion_falls_under_the_rule_for_demotions() {
 }
 
 #[tokio::test]
+async fn emergency_promotion_by_hand_falls_under_the_ticket_rule_for_demotions() {
+    let (a, b) = pair(1, 1).await;
+    set(&a, "tickets.actions", json!("clusters.demote")).await.expect(200);
+    replicate(&a, &b).await;
+
+    let mut body = json!({ "emergency": true, "allowDataLoss": true, "confirm": "c2" });
+    post(&b, PROMOTE, &body, &[DRY_RUN])
+        .await
+        .refused(409, "ticket_required");
+    post(&b, PROMOTE, &body, &[]).await.refused(409, "ticket_required");
+
+    body["ticket"] = json!("INC-1");
+    post(&b, PROMOTE, &body, &[]).await.expect(200);
+}
+
+#[tokio::test]
 async fn reseed_drops_cut_history_from_watches_and_its_tail_imports_once() {
     let (a, b) = pair(1, 1).await;
     let fork = a.leader().handle.view().position().revision;
