@@ -6,7 +6,7 @@ use std::sync::LazyLock;
 use clap::{Parser, Subcommand};
 
 use crate::commands::paths::{input_file, secret_file};
-use crate::commands::{certs, dev, kubernetes, recover, restore, setup, witness};
+use crate::commands::{backup, certs, dev, kubernetes, recover, restore, setup, witness};
 
 /// The text of `--version`, to which a packaged program adds its commit. Only `scripts/dist.sh` sets the variable,
 /// because cargo compiles this crate again whenever its value changes.
@@ -59,6 +59,8 @@ pub enum Command {
         #[arg(long, value_name = "FILE", value_parser = input_file())]
         config: PathBuf,
     },
+    /// Save and verify a backup on this node's host, and delete the oldest ones. The timer from `setup` runs this.
+    Backup(backup::Options),
     /// Restore a backup into the empty data directory of the first node of a new cluster. Without --confirm, only check
     /// the backup and print the plan.
     Restore(restore::Options),
@@ -80,7 +82,7 @@ pub enum Command {
     /// Show configuration.
     #[command(subcommand)]
     Config(ConfigCommand),
-    /// Create certificates, signing keys and tokens. Works offline.
+    /// Create and renew certificates, signing keys and tokens.
     #[command(subcommand)]
     Certs(certs::Command),
     /// Run a complete development mesh on this machine.

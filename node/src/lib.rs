@@ -34,5 +34,5 @@ pub const VERSION: &str = env!("CARGO_PKG_VERSION");
 pub use config::Config;
 pub use exit::{Exit, Failure};
 pub use load_pattern::LoadPattern;
-pub use running::env::{Env, Keys};
 pub use running::run::{Node, run};
+pub use running::{env::Env, tls::Keys};

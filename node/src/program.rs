@@ -14,10 +14,10 @@ use crate::args::{Args, Command, ConfigCommand};
 use crate::certs;
 use crate::commands::join::CheckedJoinToken;
 use crate::commands::printing::{eprintln, println};
-use crate::commands::{self, dev, kubernetes, production, recover, restore, setup, witness};
+use crate::commands::{self, backup, dev, kubernetes, production, recover, restore, setup, witness};
 use crate::config::{Config, print};
 use crate::exit::{Exit, Failure};
-use crate::machine::directory::DataDirectory;
+use crate::machine::directory::{DataDirectory, become_owner};
 use crate::running::tls;
 use crate::telemetry::logs;
 use crate::telemetry::traces::Traces;
@@ -57,6 +57,11 @@ fn dispatch(args: Args, scorers: Scorers) -> Result<Exit, Failure> {
         (Some(Command::Setup(options)), _) => setup::run(&options)?,
         (Some(Command::Init { config }), _) => init(&config)?,
         (Some(Command::Join { config, token_file }), _) => return run_node(&config, Some(&token_file), scorers),
+        (Some(Command::Backup(options)), _) => {
+            let config = load(&options.config)?;
+            restrict_umask();
+            run_on_this_thread(backup::run(&options, &config))?;
+        }
         (Some(Command::Restore(options)), _) => {
             let config = load_founder_config(&options.config)?;
             restrict_umask();
@@ -77,7 +82,10 @@ fn dispatch(args: Args, scorers: Scorers) -> Result<Exit, Failure> {
                 return Err(Failure::new(Exit::Failed, format!("standard output: {error}")));
             }
         }
-        (Some(Command::Certs(command)), _) => {
+        (Some(Command::Certs(commands::certs::Command::RenewAll(options))), _) => {
+            run_on_this_thread(commands::certs::renew_all::run(&options))?;
+        }
+        (Some(Command::Certs(commands::certs::Command::Offline(command))), _) => {
             let files = match commands::certs::run(&command) {
                 Err(certs::Error::File { source, .. }) if source.kind() == ErrorKind::BrokenPipe => {
                     return Ok(Exit::Failed);
@@ -114,6 +122,10 @@ fn load(file: &Path) -> Result<Config, Failure> {
 /// `--check-config`: checks the configuration and the files that it names.
 fn check(file: &Path) -> Result<(), Failure> {
     let config = load(file)?;
+    // Root can read files that the service's user cannot, and the configuration is one of them.
+    become_owner(&config.node.data_dir)?;
+    Config::load(file).map_err(|invalid| Failure::new(Exit::Config, format!("invalid configuration\n{invalid}")))?;
+
     // Reading the files logs the same warnings as a start does.
     let _levels = logs::start(&config.log, None).map_err(|why| Failure::new(Exit::Failed, why))?;
     production::check_files(&config)?;
@@ -147,6 +159,7 @@ fn load_founder_config(file: &Path) -> Result<Config, Failure> {
 fn init(file: &Path) -> Result<(), Failure> {
     let config = load_founder_config(file)?;
     restrict_umask();
+    become_owner(&config.node.data_dir)?;
     let directory = DataDirectory::init(&config)?;
     let others = config.mesh.members.0.len() - 1;
     let (path, mesh, cluster) = (directory.path().display(), &config.mesh.id, &config.mesh.cluster);

@@ -140,10 +140,22 @@ impl Authority {
         self
     }
 
-    /// Signs `params` for `key`, valid from now for `days` but not beyond the CA itself. Returns the chain, PEM.
-    pub(super) fn sign(&self, mut params: CertificateParams, key: &KeyPair, days: u32) -> Result<String, Error> {
+    /// Signs `params` for `key`, valid for the next `days` but not beyond the CA itself. Returns the chain, PEM.
+    ///
+    /// The validity starts now, or at `since` after 1970.
+    pub(super) fn sign(
+        &self,
+        mut params: CertificateParams,
+        key: &impl PublicKeyData,
+        since: Option<Duration>,
+        days: u32,
+    ) -> Result<String, Error> {
         params.use_authority_key_identifier_extension = true;
         set_validity(&mut params, days, Some((self.not_before, self.not_after)))?;
+        if let Some(since) = since {
+            params.not_before = rcgen::date_time_ymd(1970, 1, 1) + since;
+        }
+
         let certificate = params
             .signed_by(key, &self.issuer)
             .map_err(Error::crypto("signing the certificate"))?;

@@ -49,6 +49,11 @@ pub enum Identity {
         /// The mesh.
         mesh: String,
     },
+    /// `spiffe://<mesh>/renewer`: `certs renew-all`, which may only list and renew the hosts' certificates.
+    Renewer {
+        /// The mesh.
+        mesh: String,
+    },
 }
 
 impl fmt::Display for Identity {
@@ -59,6 +64,7 @@ impl fmt::Display for Identity {
             Self::Peer { mesh, id } => write!(f, "spiffe://{mesh}/peer/{id}"),
             Self::Service { mesh, name } => write!(f, "spiffe://{mesh}/service/{name}"),
             Self::Witness { mesh } => write!(f, "spiffe://{mesh}/witness"),
+            Self::Renewer { mesh } => write!(f, "spiffe://{mesh}/renewer"),
         }
     }
 }
@@ -71,7 +77,17 @@ impl Identity {
             | Self::Client { mesh, .. }
             | Self::Peer { mesh, .. }
             | Self::Service { mesh, .. }
-            | Self::Witness { mesh } => mesh,
+            | Self::Witness { mesh }
+            | Self::Renewer { mesh } => mesh,
+        }
+    }
+
+    /// Returns a short name for a node or the witness, such as `east/2`. Any other identity is spelt out.
+    pub fn host_name(&self) -> String {
+        match self {
+            Self::Node { cluster, node, .. } => format!("{cluster}/{node}"),
+            Self::Witness { .. } => "witness".to_owned(),
+            Self::Client { .. } | Self::Peer { .. } | Self::Service { .. } | Self::Renewer { .. } => self.to_string(),
         }
     }
 
@@ -101,6 +117,7 @@ impl Identity {
                 name: name.to_owned(),
             },
             ("witness", None, None, None) => Self::Witness { mesh },
+            ("renewer", None, None, None) => Self::Renewer { mesh },
             ("peer", Some(id), None, None) if is_id(id) => Self::Peer {
                 mesh,
                 id: id.to_owned(),
@@ -149,6 +166,7 @@ mod tests {
     fn identities_round_trip() {
         for identity in [
             Identity::Witness { mesh: "m".into() },
+            Identity::Renewer { mesh: "m".into() },
             Identity::Node {
                 mesh: "m".into(),
                 cluster: "eu-1".into(),

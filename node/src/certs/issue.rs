@@ -3,11 +3,12 @@
 use std::net::IpAddr;
 use std::path::Path;
 use std::str::FromStr;
+use std::time::Duration;
 
 use api_input::pem;
 use rcgen::{
     CertificateParams, ExtendedKeyUsagePurpose, IsCa, KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData,
-    SanType,
+    SanType, SubjectPublicKeyInfo,
 };
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::GeneralName;
@@ -33,54 +34,77 @@ pub fn issue(ca: &Authority, identity: &Identity, hosts: &[String], days: u32) -
     for host in hosts {
         names.push(host_name(host)?);
     }
-    let certificate = ca.sign(params(identity, names), &key, days)?;
+    let certificate = ca.sign(params(identity, names), &key, None, days)?;
     Ok(IssuedCertificate {
         certificate,
         key: key.serialize_pem(),
     })
 }
 
-/// Renews a certificate: the identity, names and key stay the same, and the expiry moves.
-pub fn renew(ca: &Authority, cert_file: &Path, key_file: &Path, days: u32) -> Result<String, Error> {
-    let content = |path: &Path, detail: String| Error::Content {
-        path: path.to_owned(),
+/// Renews the certificate in a file: the identity, names and key stay the same, and the expiry moves.
+///
+/// If `key_file` is given, the certificate must belong to its key.
+pub fn renew(ca: &Authority, cert_file: &Path, key_file: Option<&Path>, days: u32) -> Result<String, Error> {
+    let content = |detail: String| Error::Content {
+        path: cert_file.to_owned(),
         detail,
     };
-    let key = files::parse_key(&files::read(key_file)?, key_file)?;
-    let chain =
-        pem::certificates(&files::read(cert_file)?).map_err(|problem| content(cert_file, problem.to_string()))?;
-    let leaf = chain.first().map(AsRef::as_ref).unwrap_or_default();
-    let (_, old) =
-        X509Certificate::from_der(leaf).map_err(|error| content(cert_file, format!("not a certificate: {error}")))?;
-    if old.public_key().raw != key.subject_public_key_info().as_slice() {
-        return Err(content(
-            cert_file,
-            format!("does not belong to the key in {}", key_file.display()),
-        ));
+    let chain = pem::certificates(&files::read(cert_file)?).map_err(|problem| content(problem.to_string()))?;
+    let old = Template::of(chain.first().map(AsRef::as_ref).unwrap_or_default()).map_err(content)?;
+
+    if let Some(key_file) = key_file {
+        let key = files::parse_key(&files::read(key_file)?, key_file)?;
+        if key.der_bytes() != old.key.der_bytes() {
+            return Err(content(format!("does not belong to the key in {}", key_file.display())));
+        }
     }
-    let spiffe = identity::spiffe_id_of_parsed(&old).map_err(|detail| content(cert_file, detail))?;
-    let identity =
-        Identity::parse(&spiffe).ok_or_else(|| content(cert_file, format!("{spiffe} is not a MeshKit identity")))?;
-    let mut names = Vec::new();
-    let old_names = old
-        .subject_alternative_name()
-        .map_err(|error| content(cert_file, error.to_string()))?;
-    for name in old_names.iter().flat_map(|extension| &extension.value.general_names) {
-        names.push(match name {
-            GeneralName::URI(text) => uri(text)?,
-            GeneralName::DNSName(text) => host_name(text)?,
-            GeneralName::IPAddress(bytes) => {
-                SanType::IpAddress(ip(bytes).ok_or_else(|| content(cert_file, "invalid IP address length".to_owned()))?)
-            }
-            other => {
-                return Err(content(
-                    cert_file,
-                    format!("unsupported subject alternative name: {other}"),
-                ));
-            }
-        });
+    ca.sign(old.params, &old.key, None, days)
+}
+
+/// Renews a certificate (DER) that a host has presented, and keeps the start of its validity.
+///
+/// Among a node's keys, the one whose certificate starts last is the current one. So this cannot bring back a key that
+/// was replaced, even if its thief obtains the renewal.
+pub fn extend(ca: &Authority, leaf: &[u8], days: u32) -> Result<String, Error> {
+    let old = Template::of(leaf).map_err(Error::Invalid)?;
+    ca.sign(old.params, &old.key, Some(old.not_before), days)
+}
+
+/// The parts of a certificate that a renewal keeps.
+struct Template {
+    params: CertificateParams,
+    key: SubjectPublicKeyInfo,
+    /// The start of its validity, as time since 1970.
+    not_before: Duration,
+}
+
+impl Template {
+    fn of(leaf: &[u8]) -> Result<Self, String> {
+        let (_, old) = X509Certificate::from_der(leaf).map_err(|error| format!("not a certificate: {error}"))?;
+        let spiffe = identity::spiffe_id_of_parsed(&old)?;
+        let identity = Identity::parse(&spiffe).ok_or_else(|| format!("{spiffe} is not a MeshKit identity"))?;
+
+        let extension = old.subject_alternative_name().map_err(|error| error.to_string())?;
+        let names = extension.iter().flat_map(|extension| &extension.value.general_names);
+        let names = names.map(copy_name).collect::<Result<_, _>>()?;
+
+        let key = SubjectPublicKeyInfo::from_der(old.public_key().raw);
+        let not_before_s = u64::try_from(old.validity().not_before.timestamp()).unwrap_or(0);
+        Ok(Self {
+            params: params(&identity, names),
+            key: key.map_err(|error| format!("cannot use its public key: {error}"))?,
+            not_before: Duration::from_secs(not_before_s),
+        })
     }
-    ca.sign(params(&identity, names), &key, days)
+}
+
+fn copy_name(name: &GeneralName<'_>) -> Result<SanType, String> {
+    match name {
+        GeneralName::URI(text) => uri(text).map_err(|error| error.to_string()),
+        GeneralName::DNSName(text) => host_name(text).map_err(|error| error.to_string()),
+        GeneralName::IPAddress(bytes) => Ok(SanType::IpAddress(ip(bytes).ok_or("invalid IP address length")?)),
+        other => Err(format!("unsupported subject alternative name: {other}")),
+    }
 }
 
 fn params(identity: &Identity, names: Vec<SanType>) -> CertificateParams {
@@ -90,6 +114,7 @@ fn params(identity: &Identity, names: Vec<SanType>) -> CertificateParams {
         Identity::Peer { mesh, id } => (format!("peer {id}"), mesh),
         Identity::Service { mesh, name } => (format!("service {name}"), mesh),
         Identity::Witness { mesh } => ("witness".to_owned(), mesh),
+        Identity::Renewer { mesh } => ("renewer".to_owned(), mesh),
     };
     let mut params = CertificateParams::default();
     params.distinguished_name = authority::distinguished_name(&common, mesh);

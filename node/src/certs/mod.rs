@@ -19,7 +19,8 @@ use api_input::validity;
 use crate::exit::{Exit, Failure};
 
 /// The remedy for an expiring certificate.
-pub(crate) const RENEW: &str = "Renew it with `meshkit-node certs renew`";
+pub(crate) const RENEW: &str =
+    "Renew it with `meshkit-node certs renew-all`, or with `meshkit-node certs renew` if its host is down";
 
 /// Completes "the certificate …" with date and remedy. The text does not change over time, so repeated errors stay
 /// equal.

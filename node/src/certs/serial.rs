@@ -28,9 +28,26 @@ pub fn issued_s(der: &[u8]) -> Option<u64> {
     Some(embedded_time(parsed.raw_serial(), not_before_s).unwrap_or(not_before_s))
 }
 
-fn embedded_time(serial: &[u8], not_before_s: u64) -> Option<u64> {
+/// Returns the time at which a certificate (DER) was signed, less the backdating, in seconds since 1970.
+///
+/// This is its `notBefore`, except after [`super::issue::extend`], which keeps that of the first certificate.
+#[must_use]
+pub fn renewed_s(der: &[u8]) -> Option<u64> {
+    let (_, parsed) = X509Certificate::from_der(der).ok()?;
+    let not_before_s = u64::try_from(parsed.validity().not_before.timestamp()).unwrap_or(0);
+    let not_after_s = u64::try_from(parsed.validity().not_after.timestamp()).unwrap_or(0);
+
+    let signed_s = time_of(parsed.raw_serial()).filter(|seconds| *seconds <= not_after_s);
+    Some(not_before_s.max(signed_s.unwrap_or(0).saturating_sub(BACKDATE_BY.as_secs())))
+}
+
+fn time_of(serial: &[u8]) -> Option<u64> {
     let bytes = serial.strip_prefix(PREFIX)?.get(..5)?;
-    let seconds = bytes.iter().fold(0, |seconds, byte| seconds << 8 | u64::from(*byte));
+    Some(bytes.iter().fold(0, |seconds, byte| seconds << 8 | u64::from(*byte)))
+}
+
+fn embedded_time(serial: &[u8], not_before_s: u64) -> Option<u64> {
+    let seconds = time_of(serial)?;
     // Another authority's serial number may start with the prefix by chance.
     (seconds.abs_diff(not_before_s) <= BACKDATE_BY.as_secs()).then_some(seconds)
 }

@@ -179,8 +179,8 @@ pub(super) fn now_s() -> Result<u64, Error> {
 /// Reads a duration such as `90s`, `15m`, `12h` or `30d`.
 pub fn parse_ttl(text: &str) -> Result<Duration, String> {
     match duration::parse(text) {
-        Ok(ttl) if (1..=315_360_000).contains(&ttl.as_secs()) => Ok(ttl),
-        Ok(_) | Err(ParseError::TooLong(_)) => Err(format!("{text:?} is not between 1s and 3650d")),
+        Ok(ttl) if (1..=36_500 * 86_400).contains(&ttl.as_secs()) => Ok(ttl),
+        Ok(_) | Err(ParseError::TooLong(_)) => Err(format!("{text:?} is not between 1s and 36500d")),
         Err(error) => Err(error.to_string()),
     }
 }

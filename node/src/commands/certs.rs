@@ -1,5 +1,7 @@
 //! `meshkit-node certs …`.
 
+pub mod renew_all;
+
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -20,6 +22,16 @@ use crate::config::check::is_id;
 /// Certificates, signing keys and tokens.
 #[derive(Debug, Subcommand)]
 pub enum Command {
+    /// The commands that only read and write files.
+    #[command(flatten)]
+    Offline(OfflineCommand),
+    /// Renew the certificates of all running nodes and of the witness, in all regions, over the network.
+    RenewAll(renew_all::Options),
+}
+
+/// The commands that only read and write files.
+#[derive(Debug, Subcommand)]
+pub enum OfflineCommand {
     /// Create a certificate authority for a mesh.
     Ca {
         /// The mesh's id.
@@ -66,9 +78,9 @@ pub enum Command {
         /// The certificate to renew; it is replaced. With `-`, the new one goes to standard output.
         #[arg(long, value_parser = input_file())]
         cert: PathBuf,
-        /// The certificate's private key. It is not changed.
+        /// The certificate's private key. It is not needed, and only checked.
         #[arg(long, value_parser = secret_file())]
-        key: PathBuf,
+        key: Option<PathBuf>,
         /// Days until it expires; never later than the CA.
         #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=36_500))]
         days: u32,
@@ -281,16 +293,16 @@ impl TokenArgs {
 }
 
 /// Runs a `certs` subcommand. Returns the files that it wrote.
-pub fn run(command: &Command) -> Result<Vec<PathBuf>, Error> {
+pub fn run(command: &OfflineCommand) -> Result<Vec<PathBuf>, Error> {
     match command {
-        Command::Ca { mesh, output, days } => {
+        OfflineCommand::Ca { mesh, output, days } => {
             let created = authority::create(validate_id("mesh", mesh)?, *days)?;
             output.write(&IssuedCertificate {
                 certificate: created.certificate,
                 key: created.key,
             })
         }
-        Command::Node {
+        OfflineCommand::Node {
             ca,
             mesh,
             cluster,
@@ -311,9 +323,9 @@ pub fn run(command: &Command) -> Result<Vec<PathBuf>, Error> {
             let ca = ca.load()?.replacing(&files::append_extension(&output.out, "crt"));
             output.write(&issue::issue(&ca, &identity, hosts, *days)?)
         }
-        Command::Client(args) => args.output.write(&args.issue()?),
-        Command::Renew { ca, cert, key, days } => {
-            let certificate = issue::renew(&ca.load()?.replacing(cert), cert, key, *days)?;
+        OfflineCommand::Client(args) => args.output.write(&args.issue()?),
+        OfflineCommand::Renew { ca, cert, key, days } => {
+            let certificate = issue::renew(&ca.load()?.replacing(cert), cert, key.as_deref(), *days)?;
             files::write(
                 &standard::output_of(cert),
                 certificate.as_bytes(),
@@ -321,16 +333,16 @@ pub fn run(command: &Command) -> Result<Vec<PathBuf>, Error> {
                 true,
             )
         }
-        Command::JwtKey { output } => {
+        OfflineCommand::JwtKey { output } => {
             let created = token::new_key()?;
             files::write_pair(&output.out, "pub", &created.public, &created.private, output.force)
         }
-        Command::Witness(args) => args.output.write(&args.issue()?),
-        Command::Attest(args) => {
+        OfflineCommand::Witness(args) => args.output.write(&args.issue()?),
+        OfflineCommand::Attest(args) => {
             let signed = statement::sign(&args.key, &args.cert, args.ttl)?;
             files::write(&args.out, signed.as_bytes(), Secrecy::Public, args.force)
         }
-        Command::Token(args) => {
+        OfflineCommand::Token(args) => {
             let signed = token::sign(&args.key, &args.claims()?)?;
             if args.peer.is_some() && !args.own_shards_only {
                 eprintln!(

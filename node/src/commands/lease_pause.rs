@@ -11,8 +11,9 @@ use crate::offline::new_history::flag_value;
 /// The flag that `restore` and `recover` share.
 #[derive(Debug, Args)]
 pub(crate) struct LeasePause {
-    /// The longest `presence.lease` that the lost mesh may have used, such as 10s. Peers get no lease until one of this
-    /// length has expired. A value that is too low can give a shard two owners [default: 60s]
+    /// The longest `presence.lease` that the lost mesh may have used, such as 10s, or the longest lease that the lost writes
+    /// may have given a namespace. Peers get no lease until one of this length has expired.
+    /// A value that is too low can give a shard two owners [default: 60s]
     #[arg(long, value_name = "DURATION", value_parser = parse_lease_ms)]
     pub longest_lease: Option<u64>,
 }
@@ -27,11 +28,11 @@ impl LeasePause {
         match self.longest_lease {
             _ if is_fenced => println!(
                 "After a promotion of this cluster, peers start no shard for {max_s} s. --longest-lease does not shorten \
-                 that, because another cluster can raise `presence.lease` until then."
+                 that, because another cluster can raise a lease until then."
             ),
             None => println!(
                 "Peers start no shard for the first {max_s} s, because the lost writes may have raised `presence.lease` \
-                 from {known}. To shorten the pause, name the longest lease that was in use: --longest-lease {} makes \
+                 from {known}, or a namespace's lease. To shorten the pause, name the longest lease that was in use: --longest-lease {} makes \
                  it {} s.",
                 flag_value(terms.lease_ms),
                 pause_s(terms.lease_ms)

@@ -2,6 +2,7 @@
 //!
 //! Only `args` and `program` import this module.
 
+pub mod backup;
 pub mod certs;
 mod context;
 pub mod dev;
@@ -9,6 +10,7 @@ mod epoch_floor;
 pub mod join;
 pub mod kubernetes;
 mod lease_pause;
+mod mesh;
 pub(crate) mod paths;
 pub(crate) mod printing;
 pub(crate) mod production;

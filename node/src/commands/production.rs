@@ -21,12 +21,13 @@ use crate::machine::directory::DataDirectory;
 use crate::machine::disk::{self, DataDisk};
 use crate::machine::stores::Stores;
 use crate::machine::{notify, open_files, signals};
+use crate::running::credentials::HostCredentials;
 use crate::running::env::Env;
 use crate::running::link::{self, Attestation, QuicDial};
 use crate::running::reload;
 use crate::running::report::Reporter;
 use crate::running::run::Node;
-use crate::running::tls::{Certificates, ListenerKind, QuicListener, TlsDial, TlsListen};
+use crate::running::tls::{self, Certificates, ListenerKind, QuicListener, TlsDial, TlsListen};
 use crate::telemetry::audit_log;
 use crate::telemetry::logs::Levels;
 use crate::telemetry::metrics_listener;
@@ -48,7 +49,7 @@ pub async fn run(
 
     // Validate all input files before changing anything.
     let watched = reload::WatchedFiles::of(&config);
-    let certificates = load_certificates(&config)?;
+    let certificates = load_certificates(&config).map_err(|error| error.at_start())?;
     // A node without other members dials no node, so it can run until it gets a proper certificate.
     match check_client_use(&certificates) {
         Err(failure) if config.mesh.members.0.len() > 1 || join_token.is_some() => return Err(failure),
@@ -89,6 +90,7 @@ pub async fn run(
         levels: levels.clone(),
         started: SystemTime::now(),
     };
+    let credentials = HostCredentials::new(certificates.clone(), attestation.clone());
     let env = Env {
         log: stores.log,
         state: stores.state,
@@ -111,6 +113,7 @@ pub async fn run(
         auth: auth.clone(),
         alarms: Arc::new(move || alarms(&alarm_certificates, &statement, &alarm_auth)),
         certificate_expiry: Arc::new(move || expiry_certificates.nearest_expiry()),
+        credentials: Some(credentials.clone()),
         disk,
         inspect: Some(Arc::new(reporter)),
         authorities: Arc::new(move || ca_certificates.authorities()),
@@ -142,6 +145,7 @@ pub async fn run(
         handle: node.handle().clone(),
         auth,
         attestation,
+        credentials,
         levels,
         watched,
     };
@@ -177,7 +181,7 @@ pub async fn run(
 /// Returns the errors that a start would report for these files.
 pub fn check_files(config: &Config) -> Result<(), Failure> {
     let addresses = config.own_addresses().map_err(|why| Failure::new(Exit::Config, why))?;
-    let certificates = load_certificates(config)?;
+    let certificates = load_certificates(config).map_err(|error| Failure::new(Exit::Config, error.to_string()))?;
     check_client_use(&certificates)?;
     if !certificates.names_host_of(&addresses.api) {
         tracing::warn!(
@@ -189,13 +193,13 @@ pub fn check_files(config: &Config) -> Result<(), Failure> {
     authenticator(config).map(drop)
 }
 
-fn load_certificates(config: &Config) -> Result<Arc<Certificates>, Failure> {
+fn load_certificates(config: &Config) -> Result<Arc<Certificates>, tls::Error> {
     let own = Identity::Node {
         mesh: config.mesh.id.clone(),
         cluster: config.mesh.cluster.clone(),
         node: config.node.id,
     };
-    Certificates::load(&config.tls, own).map_err(|error| Failure::new(Exit::Config, error.to_string()))
+    Certificates::load_renewed(&config.tls, own, &config.node.data_dir)
 }
 
 fn check_client_use(certificates: &Certificates) -> Result<(), Failure> {

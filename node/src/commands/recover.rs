@@ -1,12 +1,13 @@
 //! `meshkit-node recover`: continues with one node after the permanent loss of quorum.
 
 use std::net::{TcpStream, ToSocketAddrs as _};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use clap::Args;
 use raft::Identity;
-use raft::engine::Store;
+use raft::engine::{Engine, Store};
 use raft::single::OfflineNode;
 use statemachine::NodeId;
 
@@ -17,8 +18,9 @@ use crate::commands::restore::{choose_history, local_origin, open_engine, print_
 use crate::config::Config;
 use crate::exit::Failure;
 use crate::machine::clock::wall_ms;
-use crate::machine::directory::DataDirectory;
-use crate::offline::recover::check_preconditions;
+use crate::machine::directory::{DataDirectory, ScratchCopy, become_owner};
+use crate::offline::new_history::NewHistory;
+use crate::offline::recover::{check_preconditions, new_addresses};
 use crate::offline::{engine_failure, identity, usage_error};
 
 /// Timeout for probing another node's Raft port.
@@ -63,22 +65,23 @@ pub fn run(options: &Options, config: &Config) -> Result<(), Failure> {
     }
     let origin = local_origin(config, &options.reason, &options.ticket)?;
     let own = identity(config)?;
-    let directory = DataDirectory::open_existing(config)?;
-    let [log, state] =
-        [Store::Log, Store::State].map(|store| open_engine(&directory.store_path(store.as_str()), store, config));
-    let (log, state) = (log?, state?);
-    let node_state = OfflineNode::read(&*log, &*state, &own).map_err(engine_failure)?;
-    check_preconditions(&node_state, &own, |node| is_reachable(&node_state, node))?;
-    let (mesh, is_fenced) = (node_state.mesh(), node_state.has_other_clusters);
-    let history = choose_history(mesh, is_fenced, &options.floor, &options.pause)?;
-    print_plan(&node_state, &own);
-    options.pause.print(mesh.settings(), is_fenced);
-    let Some(_) = &options.confirm else {
+    if options.confirm.is_none() {
+        let copy = ScratchCopy::of(config)?;
+        prepare(options, config, &own, copy.path()).map_err(|failure| copy.with_original_paths(failure))?;
         return Err(usage_error(format!(
             "nothing was changed. If the other nodes are permanently lost, repeat this with --confirm {}",
             own.cluster
         )));
-    };
+    }
+
+    become_owner(&config.node.data_dir)?;
+    let directory = DataDirectory::open_existing(config)?;
+    let Recovery {
+        log,
+        node_state,
+        history,
+    } = prepare(options, config, &own, directory.path())?;
+
     let request = history.request(origin, rand::random(), wall_ms());
     let epoch = node_state.force_single(&*log, &own, request).map_err(engine_failure)?;
     println!("Node {} is the only member of cluster {} now.", own.node, own.cluster);
@@ -96,6 +99,41 @@ pub fn run(options: &Options, config: &Config) -> Result<(), Failure> {
         print_fenced(&config.mesh.cluster);
     }
     Ok(())
+}
+
+/// A recovery that has passed its checks.
+struct Recovery {
+    log: Arc<dyn Engine>,
+    node_state: OfflineNode,
+    history: NewHistory,
+}
+
+/// Reads the stores in `folder`, checks that the node may recover, and prints what a recovery would do.
+fn prepare(options: &Options, config: &Config, own: &Identity, folder: &Path) -> Result<Recovery, Failure> {
+    let log = open_engine(&folder.join(Store::Log.as_str()), Store::Log, config)?;
+    let state = open_engine(&folder.join(Store::State.as_str()), Store::State, config)?;
+    let mut node_state = OfflineNode::read(&*log, &*state, own).map_err(engine_failure)?;
+    let moved_to = new_addresses(&node_state, config);
+    check_preconditions(&node_state, own, moved_to.is_some(), |node| {
+        is_reachable(&node_state, node)
+    })?;
+
+    let is_fenced = node_state.has_other_clusters;
+    let history = choose_history(node_state.mesh(), is_fenced, &options.floor, &options.pause)?;
+    print_plan(&node_state, own);
+    if let Some(endpoint) = moved_to {
+        println!(
+            "The node gets the addresses in its configuration: {} for the API, and {} for Raft.",
+            endpoint.api, endpoint.raft
+        );
+        node_state.members.insert(own.node, endpoint);
+    }
+    options.pause.print(node_state.mesh().settings(), is_fenced);
+    Ok(Recovery {
+        log,
+        node_state,
+        history,
+    })
 }
 
 /// Returns true if the node's Raft address accepts a TCP connection.
@@ -147,10 +185,14 @@ fn print_plan(node_state: &OfflineNode, own: &Identity) {
         true => "fences this cluster, because another one may know a longer history",
         false => "begins a new timeline and epoch, so that clients notice lost writes",
     };
-    println!(
-        "Recovering {effect}, and permanently removes these nodes: {}.",
-        others.join(", ")
-    );
+    if others.is_empty() {
+        println!("Recovering {effect}.");
+    } else {
+        println!(
+            "Recovering {effect}, and permanently removes these nodes: {}.",
+            others.join(", ")
+        );
+    }
     for node in node_state.members.keys().filter(|node| **node != own.node) {
         if is_reachable(node_state, *node) {
             println!(

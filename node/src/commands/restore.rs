@@ -1,10 +1,11 @@
 //! `meshkit-node restore`: creates a new cluster from a backup.
 
 use std::fs::File;
-use std::io::{IsTerminal as _, Read as _, Write as _};
+use std::io::{IsTerminal as _, Read, Write as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use api_input::encrypted::plain_content;
 use clap::Args;
 use raft::engine::{Engine, Store};
 use raft_rocksdb::RocksEngine;
@@ -17,7 +18,7 @@ use crate::commands::printing::{eprintln, println};
 use crate::config::Config;
 use crate::exit::{Exit, Failure};
 use crate::machine::clock::wall_ms;
-use crate::machine::directory::RestoreDirectory;
+use crate::machine::directory::{RestoreDirectory, become_owner};
 use crate::offline::new_history::{LostHistory, NewHistory};
 use crate::offline::restore::{check_matches_config, write_stores};
 use crate::offline::{engine_failure, usage_error};
@@ -34,6 +35,9 @@ pub struct Options {
     /// The backup file, from `mesh backup save`.
     #[arg(long, value_name = "FILE", value_parser = crate::commands::paths::input_file())]
     backup: PathBuf,
+    /// The private key of a backup that is encrypted with age.
+    #[arg(long, value_name = "FILE", value_parser = crate::commands::paths::output_path())]
+    identity: Option<PathBuf>,
     /// Confirm the restore by repeating the new cluster's name.
     #[arg(long, value_name = "CLUSTER")]
     confirm: Option<String>,
@@ -62,7 +66,7 @@ pub fn run(options: &Options, config: &Config) -> Result<(), Failure> {
             config.mesh.cluster
         )));
     }
-    let backup = verify_backup(&options.backup)?;
+    let backup = verify_backup(options)?;
     let origin = local_origin(config, &options.reason, &options.ticket)?;
     check_matches_config(&backup, config)?;
     let is_fenced = backup.state.mesh.is_replicated();
@@ -84,12 +88,16 @@ pub fn run(options: &Options, config: &Config) -> Result<(), Failure> {
             config.mesh.cluster
         )));
     }
+
+    // The directory's user may be unable to open the backup or its key.
+    let source = open_backup(options)?;
+    become_owner(&config.node.data_dir)?;
     let directory = RestoreDirectory::begin(config)?;
     let [log, state] =
         [Store::Log, Store::State].map(|store| open_engine(&directory.store_path(store.as_str()), store, config));
     let request = history.request(origin, rand::random(), wall_ms());
     let restored = write_stores([log?, state?], config, &contents.header, request, |restore| {
-        read_backup(&options.backup, "restoring", |part, _| match part {
+        read_backup(&options.backup, source, "restoring", |part, _| match part {
             // The file was verified above. If it has changed since, the digest check fails.
             Part::Rows(rows) => restore.write_rows(rows).map_err(engine_failure),
             Part::Header(_) | Part::End(_) => Ok(()),
@@ -182,9 +190,25 @@ pub(crate) fn open_engine(path: &Path, store: Store, config: &Config) -> Result<
     Ok(Arc::new(opened.map_err(engine_failure)?))
 }
 
-/// Reads a backup part by part. Fails if any part is damaged or missing.
+struct OpenBackup {
+    /// The bytes after any decryption.
+    content: Box<dyn Read + Send>,
+    /// The file's length, or 0 if it is unknown.
+    length: u64,
+}
+
+fn open_backup(options: &Options) -> Result<OpenBackup, Failure> {
+    let unreadable = |error: std::io::Error| usage_error(format!("{}: {error}", options.backup.display()));
+    let file = File::open(&options.backup).map_err(unreadable)?;
+    let length = file.metadata().map_or(0, |metadata| metadata.len());
+    let content = plain_content(file, options.identity.as_deref()).map_err(unreadable)?;
+    Ok(OpenBackup { content, length })
+}
+
+/// Reads the opened backup `file` part by part. Fails if any part is damaged or missing.
 fn read_backup(
     file: &Path,
+    mut source: OpenBackup,
     label: &str,
     mut on_part: impl FnMut(Part, u64) -> Result<(), Failure>,
 ) -> Result<(), Failure> {
@@ -197,12 +221,10 @@ fn read_backup(
         );
         Failure::new(exit, why)
     };
-    let mut source = File::open(file).map_err(unreadable)?;
-    let length = source.metadata().map_or(0, |metadata| metadata.len());
-    let mut progress = Progress::new(label, length);
+    let mut progress = Progress::new(label, source.length);
     let (mut decoder, mut bytes) = (Decoder::new(), vec![0; READ_BYTES]);
     loop {
-        match source.read(&mut bytes) {
+        match source.content.read(&mut bytes) {
             Ok(0) => break,
             Ok(read) => decoder.push(&bytes[..read]),
             Err(error) if error.kind() == std::io::ErrorKind::Interrupted => continue,
@@ -225,7 +247,8 @@ fn classify_error(is_of_another_release: bool) -> (Exit, &'static str) {
 }
 
 /// Verifies every byte, the digest and the audit chain, before anything is changed.
-fn verify_backup(file: &Path) -> Result<VerifiedBackup, Failure> {
+fn verify_backup(options: &Options) -> Result<VerifiedBackup, Failure> {
+    let file = &options.backup;
     let error_at = |at: u64, error: &VerifyError| {
         let (exit, problem) = classify_error(error.is_from_another_release());
         let why = format!(
@@ -235,7 +258,7 @@ fn verify_backup(file: &Path) -> Result<VerifiedBackup, Failure> {
         Failure::new(exit, why)
     };
     let (mut check, mut end, mut last) = (BackupVerifier::new(), None, 0);
-    read_backup(file, "checking", |part, at| {
+    read_backup(file, open_backup(options)?, "checking", |part, at| {
         check.verify_part(&part).map_err(|error| error_at(at, &error))?;
         last = at;
         if let Part::End(end_marker) = part {

@@ -17,7 +17,9 @@ use crate::commands::printing::println;
 use crate::config::WitnessConfig;
 use crate::exit::{Exit, Failure};
 use crate::machine::clock::{self, SystemClock};
+use crate::machine::directory::become_owner;
 use crate::machine::signals;
+use crate::running::credentials::HostCredentials;
 use crate::running::link::Attestation;
 use crate::running::reload::{self, FileGroup};
 use crate::running::tls::{Certificates, ListenerKind, TlsListen};
@@ -48,11 +50,20 @@ pub async fn run(options: &Options) -> Result<(), Failure> {
     let invalid = |why: String| Failure::new(Exit::Config, why);
     let config =
         WitnessConfig::load(&options.config).map_err(|why| invalid(format!("invalid configuration\n{why}")))?;
+    if options.check_config {
+        // Root can read files that the service's user cannot.
+        become_owner(&config.witness.data_dir)?;
+        WitnessConfig::load(&options.config).map_err(|why| invalid(format!("invalid configuration\n{why}")))?;
+    }
     let mesh = MeshId::new(&config.witness.mesh).map_err(|error| invalid(error.to_string()))?;
     let levels = logs::start(&config.log, None).map_err(|why| Failure::new(Exit::Failed, why))?;
     let watched = watched_files(&config);
     let identity = Identity::Witness { mesh: mesh.to_string() };
-    let certificates = Certificates::load(&config.tls, identity).map_err(|error| invalid(error.to_string()))?;
+    let certificates = match Certificates::load_renewed(&config.tls, identity, &config.witness.data_dir) {
+        Ok(certificates) => certificates,
+        Err(error) if options.check_config => return Err(invalid(error.to_string())),
+        Err(error) => return Err(error.at_start()),
+    };
     let attestation = Attestation::default();
     attestation.load(&config.attestation).map_err(invalid)?;
     if options.check_config {
@@ -68,18 +79,21 @@ pub async fn run(options: &Options) -> Result<(), Failure> {
             format!("`witness.listen`: cannot listen on {address}: {error}"),
         )
     })?;
+    let credentials = HostCredentials::new(certificates.clone(), attestation.clone());
     let env = Env {
         mesh,
         listen: Box::new(listen),
         clock: Arc::new(SystemClock::new()),
         store: store.clone(),
         attestation: attestation.clone(),
+        credentials: Some(credentials.clone()),
     };
     let reloader = Reloader {
         config,
         watched,
         certificates,
         attestation,
+        credentials,
         levels,
     };
     tokio::select! {
@@ -105,6 +119,7 @@ struct Reloader {
     watched: FileGroup,
     certificates: Arc<Certificates>,
     attestation: Attestation,
+    credentials: Arc<HostCredentials>,
     levels: Levels,
 }
 
@@ -117,11 +132,15 @@ impl Reloader {
             tokio::select! {
                 () = signal.received() => match WitnessConfig::load(file) {
                     Ok(config) => {
+                        self.credentials.note_reload("configuration", Ok(()));
                         reload::warn_of_restart(&config.changes_needing_restart(&started));
                         (self.watched, self.config) = (watched_files(&config), config);
                         self.reload();
                     }
-                    Err(invalid) => tracing::error!(why = %invalid.one_line(), "configuration not reloaded"),
+                    Err(invalid) => {
+                        tracing::error!(why = %invalid.one_line(), "configuration not reloaded");
+                        self.credentials.note_reload("configuration", Err(invalid.one_line()));
+                    }
                 },
                 () = tokio::time::sleep(Duration::from_millis(self.config.tls.reload_interval_ms)) => {
                     if self.watched.poll_changed() {
@@ -145,9 +164,8 @@ impl Reloader {
             ("attestation", self.attestation.load(&self.config.attestation)),
             ("log", self.levels.reload(&self.config.log)),
         ] {
-            match result {
-                Ok(()) => tracing::info!(section, "section reloaded"),
-                Err(why) => tracing::warn!(section, %why, "this section was not reloaded and stays as it was"),
+            if self.credentials.note_reload(section, result) {
+                tracing::info!(section, "section reloaded");
             }
         }
     }

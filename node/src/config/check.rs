@@ -6,7 +6,7 @@ use super::Config;
 use super::address::host_and_port;
 use super::document::{Entries, Location, Problems};
 use super::sections::{
-    Api, Attestation, Audit, Auth, AuthBinding, Limits, Log, Mesh, Node, Raft, Replication, Retention, Storage,
+    Api, Attestation, Audit, Auth, AuthBinding, Backup, Limits, Log, Mesh, Node, Raft, Replication, Retention, Storage,
     Telemetry, Tls, Witness,
 };
 
@@ -162,6 +162,17 @@ pub(super) fn log(log: &Log, entries: &Entries<'_>, problems: &mut Problems) {
 }
 
 pub(super) fn audit(_: &Audit, _: &Entries<'_>, _: &mut Problems) {}
+
+pub(super) fn backup(backup: &Backup, entries: &Entries<'_>, problems: &mut Problems) {
+    if backup.directory.is_some() && backup.token_file.is_none() {
+        let help = "issue one with `meshkit-node certs token --scope mesh.backup`".to_owned();
+        problems.add(
+            &entries.location_of("directory"),
+            "`directory` needs a `token_file`",
+            Some(help),
+        );
+    }
+}
 
 pub(super) fn telemetry(telemetry: &Telemetry, entries: &Entries<'_>, problems: &mut Problems) {
     if telemetry

@@ -25,7 +25,8 @@ use std::path::Path;
 use document::{Document, Overrides, Problems};
 pub use report::Invalid;
 use sections::{
-    Api, Attestation, Audit, Auth, Limits, Log, Mesh, Node, Raft, Replication, Retention, Storage, Telemetry, Tls,
+    Api, Attestation, Audit, Auth, Backup, Limits, Log, Mesh, Node, Raft, Replication, Retention, Storage, Telemetry,
+    Tls,
 };
 use settings::Section;
 pub use witness::WitnessConfig;
@@ -85,6 +86,8 @@ config! {
     retention: Retention;
     /// The audit trail in files.
     audit: Audit;
+    /// Backups on this host.
+    backup: Backup;
     /// Log lines.
     log: Log;
     /// Metrics and traces.
@@ -157,6 +160,10 @@ impl Config {
         let tls = &mut self.tls;
         file::resolve(base, [&mut tls.ca_file, &mut tls.cert_file, &mut tls.key_file]);
         file::resolve(base, self.audit.directory.iter_mut().chain([&mut self.node.data_dir]));
+        file::resolve(
+            base,
+            self.backup.directory.iter_mut().chain(&mut self.backup.token_file),
+        );
         file::resolve(base, self.auth.paths_mut());
         file::resolve(base, self.attestation.paths_mut());
     }

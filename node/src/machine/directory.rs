@@ -7,7 +7,9 @@
 //! <data_dir>/state/     the state store
 //! ```
 
+mod owner;
 mod restoring;
+mod scratch_copy;
 
 use std::collections::BTreeMap;
 use std::fs::{File, OpenOptions};
@@ -20,7 +22,9 @@ use serde::{Deserialize, Serialize};
 use statemachine::cluster::Incarnation;
 use statemachine::codec::{self, Format};
 
+pub use self::owner::become_owner;
 pub use self::restoring::RestoreDirectory;
+pub use self::scratch_copy::ScratchCopy;
 use crate::certs::files::{self, Secrecy};
 use crate::config::Config;
 use crate::exit::{Exit, Failure};
@@ -179,6 +183,8 @@ fn io_failure(path: &Path, problem: &str, error: &io::Error) -> Failure {
 
 /// Creates a data directory if it is missing, and locks it until the returned file is dropped.
 pub(crate) fn lock(path: &Path) -> Result<File, Failure> {
+    owner::refuse_root(path)?;
+
     // Records and the audit trail require a scope, so other local users must not read them.
     folders::create(path).map_err(|error| io_failure(path, "cannot be created", &error))?;
     let mut file = OpenOptions::new()
@@ -188,8 +194,17 @@ pub(crate) fn lock(path: &Path) -> Result<File, Failure> {
         .truncate(false)
         .open(path.join("LOCK"))
         .map_err(|error| io_failure(path, "cannot open LOCK", &error))?;
-    match flock(&file, FlockOperation::NonBlockingLockExclusive) {
-        Ok(()) => {}
+    take_lock(path, &file)?;
+
+    // The process id only helps to identify the lock holder, so a failed write is ignored.
+    let _ = file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id()));
+    Ok(file)
+}
+
+/// Locks the open file `LOCK` of the directory at `path`.
+fn take_lock(path: &Path, file: &File) -> Result<(), Failure> {
+    match flock(file, FlockOperation::NonBlockingLockExclusive) {
+        Ok(()) => Ok(()),
         Err(rustix::io::Errno::WOULDBLOCK) => {
             let holder = std::fs::read_to_string(path.join("LOCK")).unwrap_or_default();
             let holder = holder.trim();
@@ -198,16 +213,13 @@ pub(crate) fn lock(path: &Path) -> Result<File, Failure> {
             } else {
                 format!(" (process {holder})")
             };
-            return Err(directory_failure(
+            Err(directory_failure(
                 path,
                 &format!("is in use by another process{holder}; stop it first"),
-            ));
+            ))
         }
-        Err(error) => return Err(io_failure(path, "cannot be locked", &error.into())),
+        Err(error) => Err(io_failure(path, "cannot be locked", &error.into())),
     }
-    // The process id only helps to identify the lock holder, so a failed write is ignored.
-    let _ = file.set_len(0).and_then(|()| writeln!(file, "{}", std::process::id()));
-    Ok(file)
 }
 
 fn new_marker(config: &Config) -> Result<Marker, Failure> {

@@ -1,5 +1,6 @@
 //! The operating system's side of a node: data directory, disk space, stores, clocks, signals and the service manager.
 
+pub mod backup_folder;
 #[cfg(feature = "rocksdb")]
 pub(crate) mod clock;
 pub mod directory;

@@ -3,7 +3,7 @@
 //! The copy of the mesh does not know the epochs that were used after it was made. None of them is above the wall clock
 //! in milliseconds, so the clock is the floor. An operator can name a higher one.
 //!
-//! The copy also does not know if `presence.lease` was raised after it was made, or which peers joined since.
+//! The copy also does not know if a lease was raised after it was made, or which peers joined since.
 //! The default is therefore the maximum of that setting. An operator can name a shorter lease.
 
 use std::time::Duration;

@@ -1,11 +1,24 @@
 //! Decides if a node may continue alone.
 
-use raft::Identity;
 use raft::single::OfflineNode;
+use raft::{Endpoint, Identity};
 use statemachine::NodeId;
 
 use super::usage_error;
+use crate::config::Config;
 use crate::exit::Failure;
+
+/// Returns the addresses that the configuration gives the node, if its cluster knows it by others.
+#[must_use]
+pub fn new_addresses(node_state: &OfflineNode, config: &Config) -> Option<Endpoint> {
+    let own = config.own_addresses().ok()?;
+    let configured = Endpoint {
+        raft: own.raft,
+        api: own.api,
+    };
+    let known = node_state.members.get(&NodeId(own.id))?;
+    (*known != configured).then_some(configured)
+}
 
 /// Rejects the recovery if there is nothing to recover, or if a majority of the voters is reachable.
 ///
@@ -14,6 +27,7 @@ use crate::exit::Failure;
 pub fn check_preconditions(
     node_state: &OfflineNode,
     own: &Identity,
+    has_moved: bool,
     is_reachable: impl Fn(NodeId) -> bool,
 ) -> Result<(), Failure> {
     if node_state.members.is_empty() {
@@ -28,7 +42,7 @@ pub fn check_preconditions(
             own.node, own.cluster
         )));
     }
-    if node_state.members.len() == 1 {
+    if node_state.members.len() == 1 && !has_moved {
         return Err(usage_error(format!(
             "node {} is the only member of cluster {} already: start it",
             own.node, own.cluster

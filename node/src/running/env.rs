@@ -13,13 +13,14 @@ use raft::Threads;
 use raft::engine::Engine;
 use raft::env::{Clock, Dial, Listen};
 use rand::RngCore;
-use replication::fencing::{Signature, Validity};
+use statemachine::NodeId;
 use statemachine::cluster::Incarnation;
 use statemachine::load::Scorers;
-use statemachine::{ClusterId, NodeId};
 
 use crate::machine::disk::Disk;
+use crate::running::credentials::HostCredentials;
 use crate::running::link;
+use crate::running::tls::Keys;
 use crate::telemetry::audit_log;
 
 /// A node's dependencies on its machine: disk, network, clocks and keys.
@@ -54,6 +55,8 @@ pub struct Env {
     pub alarms: Arc<dyn Fn() -> Vec<Alarm> + Send + Sync>,
     /// Returns the earliest expiry among the certificates in use.
     pub certificate_expiry: Arc<dyn Fn() -> Option<CertificateExpiry> + Send + Sync>,
+    /// The node's own credentials. `None` in a simulation.
+    pub credentials: Option<Arc<HostCredentials>>,
     /// The disk under the data directory.
     pub disk: Arc<dyn Disk>,
     /// Diagnostics and log level control for operators. `None` in a simulation.
@@ -74,16 +77,4 @@ pub struct Env {
     pub keys: Arc<dyn Keys>,
     /// The directory that cut tails are exported to; none in a simulation.
     pub tail_files: Option<PathBuf>,
-}
-
-/// The node's certificate and key, as failover uses them.
-pub trait Keys: Send + Sync + 'static {
-    /// Returns the certificate's validity period. A simulated node has none.
-    fn validity(&self) -> Option<Validity>;
-
-    /// Signs a message, so that any node of the mesh can verify it.
-    fn sign(&self, message: &[u8]) -> Result<Signature, String>;
-
-    /// Verifies a signature by a node of this mesh, and returns that node's cluster.
-    fn verify(&self, message: &[u8], signature: &Signature) -> Result<ClusterId, String>;
 }

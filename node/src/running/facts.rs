@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use api_server::ports::{Alarm, CertificateExpiry, Inspect, NodeFacts, Pause};
+use api_server::ports::{Alarm, CertificateExpiry, Credentials, Inspect, NodeFacts, Pause};
 use raft::Handle;
 use statemachine::cluster::AlarmKind;
 
@@ -23,6 +23,7 @@ pub struct Facts {
     pub alarms: Arc<dyn Fn() -> Vec<Alarm> + Send + Sync>,
     pub certificate_expiry: Arc<dyn Fn() -> Option<CertificateExpiry> + Send + Sync>,
     pub authorities: Arc<dyn Fn() -> Vec<String> + Send + Sync>,
+    pub credentials: Option<Arc<dyn Credentials>>,
     pub inspect: Option<Arc<dyn Inspect>>,
     pub raft: sections::Raft,
     /// True if the configuration declares this node read-only.
@@ -137,6 +138,10 @@ impl NodeFacts for Facts {
 
     fn authorities(&self) -> Vec<String> {
         (self.authorities)()
+    }
+
+    fn credentials(&self) -> Option<Arc<dyn Credentials>> {
+        self.credentials.clone()
     }
 
     fn inspect(&self) -> Option<Arc<dyn Inspect>> {

@@ -2,6 +2,7 @@
 //!
 //! Start reading at [`run`].
 
+pub mod credentials;
 pub(crate) mod env;
 mod facts;
 mod founding;

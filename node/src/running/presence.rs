@@ -4,8 +4,11 @@ use std::sync::Arc;
 
 use api_server::ports::{self, HeartbeatLease};
 use controllers::HeartbeatTracker;
-use statemachine::presence::{HeartbeatState, MassSilence, PeerAhead, PeersAhead, ReplicatedHealth, Report};
-use statemachine::{MeshState, PeerId, load::Loads, plan::shard_troubles::Trouble, serving::Live};
+use serving::Live;
+use statemachine::presence::{
+    HeartbeatState, MassSilence, PeerAhead, PeersAhead, ReplicatedHealth, Report, Reports, RequestCounts,
+};
+use statemachine::{MeshState, PeerId, load::Loads, plan::shard_troubles::Trouble};
 
 /// The API's port to this node's view of peer heartbeats.
 pub struct Presence(pub HeartbeatTracker);
@@ -33,8 +36,10 @@ impl ports::Presence for Presence {
         self.0.lease_expired(peer, known, now_ms)
     }
 
-    fn are_leases_paused(&self) -> bool {
-        self.0.are_leases_paused() == Some(true)
+    fn are_leases_paused(&self, service: &str) -> bool {
+        self.0
+            .leases()
+            .is_some_and(|leases| leases.of_name(service).is_paused())
     }
 
     fn heard(&self, peers: &[PeerId]) -> Vec<Option<HeartbeatState>> {
@@ -49,8 +54,16 @@ impl ports::Presence for Presence {
         self.0.mass_silence()
     }
 
+    fn record_proxy_requests(&self, service: &str, counts: RequestCounts, keys: Vec<String>, wall_ms: u64) {
+        self.0.record_proxy_requests(service, counts, keys, wall_ms);
+    }
+
     fn live(&self) -> Option<Arc<Live>> {
         self.0.live()
+    }
+
+    fn reports(&self) -> Reports {
+        self.0.reports().unwrap_or_default()
     }
 
     fn troubles(&self) -> Vec<Trouble> {

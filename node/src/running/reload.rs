@@ -2,8 +2,8 @@
 //!
 //! SIGHUP reloads the configuration and all files that it names. These files are also polled every
 //! `tls.reload_interval_ms`. A change is loaded once two consecutive polls see the same state. This gives a writer time
-//! to finish a file, or both files of a pair. An unusable file changes nothing, is logged once, and is retried after
-//! the next change.
+//! to finish a file, or both files of a pair. An unusable file changes nothing, is a finding of the status, and is
+//! retried after the next change.
 
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
@@ -16,6 +16,7 @@ use statemachine::cluster::MemberKey;
 
 use crate::config::{Config, sections};
 use crate::machine::signals;
+use crate::running::credentials::HostCredentials;
 use crate::running::link::Attestation;
 use crate::running::tls::Certificates;
 use crate::telemetry::logs::Levels;
@@ -128,6 +129,8 @@ pub struct Reloader {
     pub auth: Arc<Authenticator>,
     /// Attestation on the links to other clusters.
     pub attestation: Attestation,
+    /// Reports failed reloads in the status.
+    pub credentials: Arc<HostCredentials>,
     /// The log levels.
     pub levels: Levels,
     /// The stamps of the files at their last load.
@@ -174,15 +177,14 @@ impl Reloader {
             Ok(config) => config,
             Err(invalid) => {
                 tracing::error!(%file, why = %invalid.one_line(), "not reloaded, everything stays as it was");
+                self.credentials.note_reload("configuration", Err(invalid.one_line()));
                 return;
             }
         };
+        self.credentials.note_reload("configuration", Ok(()));
         warn_of_restart(&config.changes_needing_restart(&self.started));
         let watched = WatchedFiles::of(&config);
-        let failed_levels = self.levels.reload(&config.log).err();
-        if let Some(why) = &failed_levels {
-            tracing::error!(section = "log", %why, "this section was not reloaded and stays as it was");
-        }
+        let log = self.credentials.note_reload("log", self.levels.reload(&config.log));
         let (tls, auth) = self.reload_sections(&config, Sections { tls: true, auth: true });
         // A section that failed to load keeps its previous settings and watched files.
         if self.reload_attestation(&config) {
@@ -195,7 +197,7 @@ impl Reloader {
             (self.config.auth, self.watched.auth) = (config.auth, watched.auth);
             self.config.limits = config.limits;
         }
-        if tls && auth && failed_levels.is_none() {
+        if tls && auth && log {
             tracing::info!(%file, "reloaded tls, auth and log");
         }
     }
@@ -217,7 +219,7 @@ impl Reloader {
     /// Reads the files of `[attestation]`. Returns true if they could be used.
     fn reload_attestation(&self, config: &Config) -> bool {
         let loaded = self.attestation.load(&config.attestation);
-        loaded.map_err(|why| warn_not_reloaded("attestation", why)).is_ok()
+        self.credentials.note_reload("attestation", loaded)
     }
 
     /// Returns true if the other nodes accept `key` from this node.
@@ -229,25 +231,23 @@ impl Reloader {
     /// Reloads the requested sections from `config`. Returns, for `tls` and `auth`, true if it was requested and
     /// loaded.
     fn reload_sections(&self, config: &Config, requested: Sections) -> (bool, bool) {
-        let tls = requested.tls
-            && match self.certificates.reload(&config.tls, |key| self.is_key_accepted(key)) {
-                Ok(withdrawn) => {
-                    if withdrawn > 0 {
-                        tracing::info!(withdrawn, "closing connections whose authority is no longer trusted");
-                    }
-                    true
-                }
-                Err(error) => {
-                    warn_not_reloaded("tls", error.to_string());
-                    false
-                }
-            };
-        let replace = || {
-            let rules = config.authentication()?;
-            self.auth.replace(&rules).map_err(|error| error.to_string())
-        };
-        let auth = requested.auth && replace().map_err(|why| warn_not_reloaded("auth", why)).is_ok();
+        let tls = requested.tls && self.credentials.note_reload("tls", self.reload_tls(config));
+        let auth = requested.auth && self.credentials.note_reload("auth", self.reload_auth(config));
         (tls, auth)
+    }
+
+    fn reload_tls(&self, config: &Config) -> Result<(), String> {
+        let withdrawn = self.certificates.reload(&config.tls, |key| self.is_key_accepted(key));
+        let withdrawn = withdrawn.map_err(|error| error.to_string())?;
+        if withdrawn > 0 {
+            tracing::info!(withdrawn, "closing connections whose authority is no longer trusted");
+        }
+        Ok(())
+    }
+
+    fn reload_auth(&self, config: &Config) -> Result<(), String> {
+        let rules = config.authentication()?;
+        self.auth.replace(&rules).map_err(|error| error.to_string())
     }
 }
 
@@ -259,10 +259,6 @@ pub fn warn_of_restart(settings: &[String]) {
             "changed settings need a restart to take effect"
         );
     }
-}
-
-fn warn_not_reloaded(section: &str, why: String) {
-    tracing::warn!(section, %why, "this section was not reloaded and stays as it was");
 }
 
 #[cfg(test)]

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use api_server::ports::{AuthFailure, Refusals};
+use api_server::ports::{AuthFailure, Credentials, Refusals};
 use api_server::{Parts, Server};
 use controllers::RefusalLog;
 use raft::{Fatal, Handle, Identity};
@@ -23,6 +23,7 @@ use crate::config::Config;
 use crate::config::address::host_and_port;
 use crate::exit::{Exit, Failure};
 use crate::machine::disk;
+use crate::running::credentials::NodeCredentials;
 use crate::running::env::Env;
 use crate::running::facts::Facts;
 use crate::running::founding::{bootstrap_cluster, log_while_waiting, members};
@@ -31,6 +32,7 @@ use crate::running::presence::Presence;
 use crate::running::rebalancer::{self, RebalancerPort};
 use crate::running::replication;
 use crate::telemetry::audit_log;
+use crate::telemetry::backups;
 use crate::telemetry::vitals::Vitals;
 
 /// Timeout for the leadership transfer at shutdown. After it, the other nodes elect a leader as after a crash.
@@ -71,6 +73,7 @@ pub struct Node {
     waiting_logger: JoinHandle<()>,
     _monitors: [AbortOnDropHandle<()>; 4],
     _forecast: Option<AbortOnDropHandle<()>>,
+    _credentials: Option<AbortOnDropHandle<()>>,
     _audit_log: Option<audit_log::Running>,
     api_stop: CancellationToken,
 }
@@ -97,6 +100,7 @@ impl Node {
             auth,
             alarms,
             certificate_expiry,
+            credentials,
             inspect,
             disk,
             authorities,
@@ -211,6 +215,12 @@ impl Node {
         };
         let replication = replication::start(replication, &mut registry.lock());
 
+        let credentials = credentials.map(|own| {
+            let (port, work) = NodeCredentials::start(own, auth.clone(), handle.clone(), clock.clone(), dial.clone());
+            (port as Arc<dyn Credentials>, AbortOnDropHandle::new(tokio::spawn(work)))
+        });
+        let (credentials, credentials_task) = credentials.unzip();
+
         // Start the API last, so that everything behind it is running when a client connects.
         let facts = Arc::new(Facts {
             handle: handle.clone(),
@@ -219,6 +229,7 @@ impl Node {
             read_only: config.node.read_only,
             alarms,
             certificate_expiry,
+            credentials,
             authorities,
             inspect,
             raft: config.raft.clone(),
@@ -238,6 +249,7 @@ impl Node {
             heartbeats: loops.heartbeats(),
         };
         vitals.register(&mut registry.lock());
+        backups::register(&config.backup, &mut registry.lock());
         let metrics_task = rebalancer::metrics::start(handle.clone(), loops.rebalancer(), &mut registry.lock());
         let parts = Parts {
             cluster: identity.cluster,
@@ -289,6 +301,7 @@ impl Node {
             waiting_logger: waiting,
             _monitors: [disk_task, warnings_task, metrics_task, strain_task],
             _forecast: forecast,
+            _credentials: credentials_task,
             _audit_log: audit_log,
             api_stop,
         })

@@ -1,4 +1,4 @@
-//! The witness's HTTP server: the link's one gRPC method, and health checks.
+//! The witness's HTTP server: the link's one gRPC method, the call about its credentials, and health checks.
 //!
 //! The voting rules are in `replication::witness`. [`serve`] puts them behind a listener, in production and in a simulation.
 
@@ -7,6 +7,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use api_server::ports::{CREDENTIALS_PATH, CREDENTIALS_REQUEST_BYTES_MAX, CredentialsCaller};
 use bytes::Bytes;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Full, Limited};
@@ -15,7 +16,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use proto::link::{Envelope, PATH};
-use raft::env::{BoxStream, Clock, Listen, PeerIdentity};
+use raft::env::{BoxStream, Clock, ConnInfo, Listen, PeerIdentity};
 use replication::witness::{Store, Witness};
 use statemachine::{ClusterId, MeshId};
 use tokio::task::JoinSet;
@@ -26,6 +27,7 @@ use tonic::body::Body;
 
 use crate::certs::identity::Identity;
 use crate::exit::{Exit, Failure};
+use crate::running::credentials::HostCredentials;
 use crate::running::link::{Attestation, check_certificate};
 
 /// Maximum number of connections from nodes. Other clients have a separate limit of the same size, so they cannot lock
@@ -55,6 +57,8 @@ pub struct Env {
     pub store: Arc<dyn Store>,
     /// Its statement, and the authorities that it requires.
     pub attestation: Attestation,
+    /// Its own credentials. `None` in a simulation.
+    pub credentials: Option<Arc<HostCredentials>>,
 }
 
 /// Runs a witness until `stop` resolves.
@@ -68,6 +72,7 @@ pub async fn serve(env: Env, stop: impl Future<Output = ()>) -> Result<(), Failu
         clock,
         store,
         attestation,
+        credentials,
     } = env;
     let witness = Witness::open(mesh.clone(), clock.clone(), store)
         .await
@@ -84,6 +89,7 @@ pub async fn serve(env: Env, stop: impl Future<Output = ()>) -> Result<(), Failu
         witness,
         clock,
         attestation,
+        credentials,
     };
     let (mut nodes, mut others) = (JoinSet::new(), JoinSet::new());
     let mut stop = std::pin::pin!(stop);
@@ -98,9 +104,7 @@ pub async fn serve(env: Env, stop: impl Future<Output = ()>) -> Result<(), Failu
             sleep(ACCEPT_BACKOFF).await;
             continue;
         };
-        let caller = info
-            .identity
-            .and_then(|identity| Caller::from_identity(&mesh, identity));
+        let caller = Caller::of(&mesh, info);
         let connections = if caller.is_some() { &mut nodes } else { &mut others };
         while connections.try_join_next().is_some() {}
         if connections.len() < CONNECTIONS_MAX {
@@ -109,20 +113,29 @@ pub async fn serve(env: Env, stop: impl Future<Output = ()>) -> Result<(), Failu
     }
 }
 
-/// A node of the witness's mesh.
+/// A node or the renewer of the witness's mesh.
 #[derive(Clone)]
 struct Caller {
-    cluster: ClusterId,
+    role: CredentialsCaller,
+    /// A node's cluster.
+    cluster: Option<ClusterId>,
     identity: PeerIdentity,
 }
 
 impl Caller {
-    fn from_identity(own: &MeshId, identity: PeerIdentity) -> Option<Self> {
-        let Identity::Node { mesh, cluster, .. } = Identity::parse(&identity.uri)? else {
-            return None;
+    fn of(own: &MeshId, connection: ConnInfo) -> Option<Self> {
+        let identity = connection.identity?;
+        let named = Identity::parse(&identity.uri).filter(|named| named.mesh() == own.as_str())?;
+        let (role, cluster) = match named {
+            Identity::Node { cluster, .. } => (CredentialsCaller::Node, Some(ClusterId::new(&cluster).ok()?)),
+            Identity::Renewer { .. } => (CredentialsCaller::Renewer(connection.peer), None),
+            _ => return None,
         };
-        let cluster = ClusterId::new(&cluster).ok()?;
-        (mesh == own.as_str()).then_some(Self { cluster, identity })
+        Some(Self {
+            role,
+            cluster,
+            identity,
+        })
     }
 }
 
@@ -131,11 +144,12 @@ struct Service {
     witness: Witness,
     clock: Arc<dyn Clock>,
     attestation: Attestation,
+    credentials: Option<Arc<HostCredentials>>,
 }
 
 impl Service {
     async fn serve_connection(self, stream: BoxStream, caller: Option<Caller>) {
-        let is_node = caller.is_some();
+        let is_node = caller.as_ref().is_some_and(|caller| caller.cluster.is_some());
         let mut builder = auto::Builder::new(TokioExecutor::new());
         builder
             .http1()
@@ -173,6 +187,14 @@ impl Service {
                 Ok(Err(status)) => status.into_http(),
                 Err(_) => Status::deadline_exceeded("the witness did not finish in time").into_http(),
             },
+            (&Method::POST, CREDENTIALS_PATH) => {
+                let exchange = timeout(REQUEST_TIMEOUT, self.exchange_credentials(caller, request.into_body()));
+                json_response(
+                    exchange
+                        .await
+                        .unwrap_or_else(|_| Err("the witness did not finish in time".to_owned())),
+                )
+            }
             _ => text_response(
                 StatusCode::NOT_FOUND,
                 "this is a MeshKit witness: it serves no API, only /healthz\n",
@@ -181,7 +203,8 @@ impl Service {
     }
 
     async fn exchange(&self, caller: Option<Caller>, body: Incoming) -> Result<Envelope, Status> {
-        let Caller { cluster, identity } = caller
+        let (cluster, identity) = caller
+            .and_then(|caller| Some((caller.cluster?, caller.identity)))
             .ok_or_else(|| Status::permission_denied("the link needs a node certificate of the witness's mesh"))?;
         let now_s = self.clock.wall_ms() / 1000;
         check_certificate(&identity, now_s).map_err(Status::unauthenticated)?;
@@ -194,6 +217,30 @@ impl Service {
             .await
             .map_err(Status::permission_denied)
     }
+
+    async fn exchange_credentials(&self, caller: Option<Caller>, body: Incoming) -> Result<Bytes, String> {
+        let caller = caller.ok_or("the connection has no certificate of a node or a renewer of the witness's mesh")?;
+        check_certificate(&caller.identity, self.clock.wall_ms() / 1000)?;
+        let credentials = self.credentials.as_ref().ok_or("this witness has no certificate")?;
+
+        let body = Limited::new(body, CREDENTIALS_REQUEST_BYTES_MAX).collect().await;
+        let request = body.map_err(|error| error.to_string())?.to_bytes();
+        credentials.exchange(caller.role, &request).await
+    }
+}
+
+/// Returns a report, or a refusal with the member `detail` of a problem document.
+fn json_response(result: Result<Bytes, String>) -> Response<Body> {
+    let (status, body) = match result {
+        Ok(report) => (StatusCode::OK, report),
+        Err(why) => (
+            StatusCode::BAD_REQUEST,
+            serde_json::json!({ "detail": why }).to_string().into(),
+        ),
+    };
+    let mut response = Response::new(Body::new(Full::new(body)));
+    *response.status_mut() = status;
+    response
 }
 
 fn text_response(status: StatusCode, text: &'static str) -> Response<Body> {

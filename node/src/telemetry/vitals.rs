@@ -1,5 +1,6 @@
 //! Health metrics of this node and its cluster, read at each scrape.
 
+use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -115,6 +116,7 @@ impl Collector for Vitals {
         }
         encode_raft(&self.handle, &mut encoder)?;
         encode_presence(&self.heartbeats, &mut encoder)?;
+        encode_approvals(&view.state().mesh, &mut encoder)?;
         encode_mesh(&view.state().mesh, &census, &mut encoder)
     }
 }
@@ -224,6 +226,21 @@ fn encode_presence(heartbeats: &HeartbeatTracker, encoder: &mut DescriptorEncode
     let mut metric = encoder.encode_descriptor("meshkit_presence_transitions", help, None, MetricType::Counter)?;
     for (health, count) in heartbeats.transitions() {
         ConstCounter::new(count).encode(metric.encode_family(&[("to", health.as_str())])?)?;
+    }
+    Ok(())
+}
+
+/// Encodes the number of requests that wait for approval.
+fn encode_approvals(mesh: &MeshState, encoder: &mut DescriptorEncoder<'_>) -> fmt::Result {
+    let mut pending: BTreeMap<&str, i64> = BTreeMap::new();
+    for approval in mesh.pending_approvals() {
+        *pending.entry(&approval.action).or_default() += 1;
+    }
+
+    let help = "Requests that wait for approval, by action";
+    let mut metric = encoder.encode_descriptor("meshkit_approvals_pending", help, None, MetricType::Gauge)?;
+    for (action, count) in pending {
+        ConstGauge::new(count).encode(metric.encode_family(&[("action", action)])?)?;
     }
     Ok(())
 }

@@ -21,8 +21,12 @@ const FOREIGN_FLAGS: &[(&str, &[&str])] = &[
         "docs/operating/install.md",
         &["build-arg", "locked", "profile", "programs"],
     ),
-    ("docs/services/python.md", &["lifespan", "max-requests", "preload"]),
+    (
+        "docs/services/python.md",
+        &["graceful-timeout", "lifespan", "max-requests", "preload"],
+    ),
     ("docs/operating/hosts.md", &["no-block"]),
+    ("docs/services/processes.md", &["cap-add"]),
 ];
 /// Documents about other programs of the workspace. Their commands are checked, but not their single flags.
 const OTHER_PROGRAMS: &[&str] = &[

@@ -12,7 +12,7 @@ use crate::certs::identity;
 #[derive(Debug, Parser)]
 struct Line {
     #[command(subcommand)]
-    command: Command,
+    command: OfflineCommand,
 }
 
 fn certs(dir: &Path, line: &str) -> Result<Vec<PathBuf>, Error> {
@@ -305,7 +305,7 @@ fn durations_have_units_and_bounds() {
         "-1h",
         "1mo",
         "99999999999999999999h",
-        "4000d",
+        "40000d",
         "1\u{e9}",
     ] {
         assert!(token::parse_ttl(wrong).is_err(), "{wrong}");

@@ -3,7 +3,7 @@
 use std::io;
 use std::net::SocketAddr;
 use std::num::NonZeroUsize;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::{Duration, UNIX_EPOCH};
 
 use api_server::metrics::SharedRegistry;
@@ -11,20 +11,14 @@ use prometheus_client::metrics::gauge::Gauge;
 use rustix::io::Errno;
 use statemachine::Backoff;
 
-use super::mesh;
 use super::progress::{Progress, set_ready};
+use crate::commands::backup::{MESH_TIMEOUT, new_name};
+use crate::commands::mesh;
 use crate::commands::printing::println;
 use crate::exit::Failure;
-use crate::machine::{clock, folders};
+use crate::machine::backup_folder::BackupFolder;
 use crate::telemetry::metrics_listener;
 
-/// The link to the newest backup.
-const LATEST: &str = "latest";
-/// The name of a backup until it is verified.
-const UNVERIFIED: &str = "unverified";
-/// The form of a backup's name, which is its time.
-const NAME_FORM: &str = "00000000T000000Z.backup";
-const MESH_TIMEOUT: Duration = Duration::from_secs(3_600);
 const RETRY: Backoff = Backoff::from_secs(1, 300);
 
 /// Arguments of `meshkit-node kubernetes backup`.
@@ -63,9 +57,7 @@ pub async fn run(options: &Options) -> Result<(), Failure> {
     let set_saved = gauge("meshkit_backup_saved_seconds", "The time of the last verified backup");
     let _listener = metrics_listener::start(options.metrics, registry.clone()).await?;
     loop {
-        let saved = std::fs::metadata(options.folder.join(LATEST))
-            .and_then(|latest| latest.modified())
-            .ok();
+        let saved = BackupFolder(&options.folder).saved_at();
         set_saved(
             saved
                 .and_then(|saved| saved.duration_since(UNIX_EPOCH).ok())
@@ -89,85 +81,29 @@ pub async fn run(options: &Options) -> Result<(), Failure> {
 
 /// Saves and verifies a backup, and returns its name.
 async fn save(options: &Options) -> Result<String, String> {
-    let time = api_records::time(clock::wall().as_secs() * 1000).to_string();
-    let name = format!("{}.backup", time.replace(['-', ':'], ""));
-    let file = options.folder.join(UNVERIFIED).display().to_string();
+    let name = new_name();
+    let folder = BackupFolder(&options.folder);
+    let file = folder.unverified().display().to_string();
     let cluster = format!("--in-cluster={}", options.cluster);
     let arguments = ["backup", "save", &file, &cluster, "--force", "--reason=scheduled"];
-    let folder = &options.folder;
-    let failed = |error: io::Error| format!("cannot rotate the backups in {}: {error}", folder.display());
+    let failed = |error: io::Error| format!("cannot rotate the backups in {}: {error}", options.folder.display());
     // `keep` may have been lowered, and an earlier attempt may have left its file.
-    trim(folder, options.keep).map_err(failed)?;
+    folder.trim(options.keep).map_err(failed)?;
     std::fs::remove_file(&file).ok();
     while let Err(why) = mesh::run(&arguments, MESH_TIMEOUT).await {
         let is_full = [Errno::NOSPC, Errno::DQUOT]
             .iter()
             .any(|errno| why.contains(&io::Error::from(*errno).to_string()));
         let is_own_volume = why.contains(&file);
-        let oldest = older_backups(folder)
-            .map_err(failed)?
-            .pop()
-            .filter(|_| is_full && is_own_volume)
-            .ok_or(why)?;
-        std::fs::remove_file(folder.join(&oldest)).map_err(failed)?;
+        if !is_full || !is_own_volume {
+            return Err(why);
+        }
+
+        let oldest = folder.older_backups().map_err(failed)?.pop().ok_or(why)?;
+        std::fs::remove_file(options.folder.join(&oldest)).map_err(failed)?;
         println!("warning: deleted {oldest} early, because the volume is full. Enlarge it, or lower `backup.keep`");
     }
     mesh::run(&["backup", "verify", &file], MESH_TIMEOUT).await?;
-    rotate(folder, &name, options.keep).map_err(failed)?;
+    folder.rotate(&name, options.keep).map_err(failed)?;
     Ok(name)
-}
-
-/// Gives the verified backup its `name`, links it as the latest, and deletes the oldest ones beyond `keep`.
-fn rotate(folder: &Path, name: &str, keep: NonZeroUsize) -> io::Result<()> {
-    std::fs::rename(folder.join(UNVERIFIED), folder.join(name))?;
-    let link = folder.join(format!("{LATEST}.new"));
-    if link.is_symlink() {
-        std::fs::remove_file(&link)?;
-    }
-    std::os::unix::fs::symlink(name, &link)?;
-    std::fs::rename(&link, folder.join(LATEST))?;
-    folders::sync(folder)?;
-    trim(folder, keep)
-}
-
-fn trim(folder: &Path, keep: NonZeroUsize) -> io::Result<()> {
-    let mut excess = older_backups(folder)?.into_iter().skip(keep.get() - 1);
-    excess.try_for_each(|old| std::fs::remove_file(folder.join(old)))
-}
-
-/// Returns the names of all backups but the latest, newest first.
-fn older_backups(folder: &Path) -> io::Result<Vec<String>> {
-    let latest = std::fs::read_link(folder.join(LATEST)).unwrap_or_default();
-    let mut names = Vec::new();
-    for entry in std::fs::read_dir(folder)? {
-        names.push(entry?.file_name().to_string_lossy().into_owned());
-    }
-    names.retain(|name| name.replace(|letter: char| letter.is_ascii_digit(), "0") == NAME_FORM);
-    names.sort_by_cached_key(|name| (Path::new(name) == latest, name.clone()));
-    Ok(names.into_iter().rev().skip(1).collect())
-}
-
-#[cfg(test)]
-mod tests {
-    #![allow(clippy::unwrap_used)]
-    use super::*;
-
-    #[test]
-    fn rotation_keeps_the_newest_backups_and_foreign_files() {
-        let folder = tempfile::tempdir().unwrap();
-        let folder = folder.path();
-        std::fs::write(folder.join("by-hand.backup"), "").unwrap();
-        // The last one comes after the clock was set back.
-        for day in [2, 3, 4, 1] {
-            std::fs::write(folder.join(UNVERIFIED), [day]).unwrap();
-            let name = format!("2030010{day}T000000Z.backup");
-            rotate(folder, &name, NonZeroUsize::new(2).unwrap()).unwrap();
-            assert_eq!(std::fs::read(folder.join(LATEST)).unwrap(), [day]);
-        }
-        let entries = std::fs::read_dir(folder).unwrap();
-        let mut names: Vec<_> = entries.map(|entry| entry.unwrap().file_name()).collect();
-        names.sort();
-        let kept = ["20300101T000000Z.backup", "20300104T000000Z.backup"];
-        assert_eq!(names, [kept[0], kept[1], "by-hand.backup", LATEST]);
-    }
 }

@@ -8,7 +8,6 @@ mod backup;
 mod certificates;
 mod control;
 mod founding;
-mod mesh;
 mod objects;
 mod progress;
 mod read_only;

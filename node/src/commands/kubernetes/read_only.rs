@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use proto::v1::ListMembersResponse;
 
-use super::mesh;
 use super::settings::{ReadOnlyNode, ReadOnlySettings, Settings};
+use crate::commands::mesh;
 use crate::commands::printing::println;
 
 /// The nodes to remove, and those to add.

@@ -1,12 +1,13 @@
-//! `meshkit-node setup`: all files of a new mesh, or of further regions and their witness.
+//! `meshkit-node setup`: all files of a new mesh, of a cluster for a restore, or of further regions and nodes.
 //!
 //! ```text
-//! <out>/host-<host>/  node.toml, node.crt, node.key, ca.crt, jwt.pub, meshkit-node.service, install.sh
+//! <out>/host-<host>/  node.toml, node.crt, node.key, ca.crt, jwt.pub, backup.jwt, the systemd units, install.sh
 //! <out>/operator/     context.toml, admin.jwt, ca.crt, ca.key, jwt.pub, jwt.key, regions.yaml
 //! ```
 //!
 //! It uses no network. It writes into a temporary folder and renames that, so `<out>` is complete or absent.
 
+mod access;
 mod contents;
 mod host;
 mod plan;
@@ -17,8 +18,8 @@ use std::io;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 
-use api_input::standard;
-use clap::Args;
+use api_input::{encrypted, standard};
+use clap::{ArgGroup, Args};
 
 use self::plan::Plan;
 use crate::certs::authority::Authority;
@@ -32,6 +33,7 @@ const OPERATOR: &str = "operator";
 
 /// Arguments of `meshkit-node setup`.
 #[derive(Debug, Args)]
+#[command(group(ArgGroup::new("addition").args(["passive", "node"])))]
 pub struct Options {
     /// Three or five host names or IP addresses, at which clients and the other nodes reach each node.
     #[arg(value_name = "HOST", required_unless_present = "existing")]
@@ -42,10 +44,22 @@ pub struct Options {
     /// The host of the witness, at a site without a cluster. It listens on the API port. Leave it out if the mesh has one.
     #[arg(long, value_name = "HOST", requires = "passive")]
     witness: Option<String>,
-    /// Add the regions to a running mesh. Give a node.toml of its active cluster; the files that it names are copied.
+    /// A further node of the cluster of --existing, or the new host of one that `recover` will move.
+    #[arg(long, value_name = "ID=HOST", requires = "existing")]
+    node: Vec<String>,
+    /// Add to a running mesh. Give a node.toml of its active cluster, or of the cluster that gets the nodes. The files
+    /// that it names are copied.
     #[arg(long, value_name = "FILE", value_parser = input_file())]
-    #[arg(requires_all = ["passive", "ca"], conflicts_with_all = ["hosts", "mesh", "cluster"])]
+    #[arg(requires_all = ["addition", "ca"], conflicts_with_all = ["hosts", "mesh", "cluster"])]
     existing: Option<PathBuf>,
+    /// Prepare a cluster into which you restore a backup. Give the lost mesh's folder `operator`, so that its tokens
+    /// and certificates stay valid. A key that is missing there is replaced.
+    #[arg(long, value_name = "DIR", value_parser = output_path())]
+    #[arg(requires = "cluster", conflicts_with_all = ["existing", "passive"])]
+    for_restore: Option<PathBuf>,
+    /// Encrypt the hosts' backups to this public key of age; repeatable.
+    #[arg(long, value_name = "KEY", conflicts_with = "existing")]
+    encrypt_backups_to: Vec<String>,
     /// The mesh's id. It cannot be changed later.
     #[arg(long, default_value = "prod")]
     mesh: String,
@@ -61,7 +75,7 @@ pub struct Options {
     /// The private key of that CA. It is not copied.
     #[arg(long, value_name = "FILE", requires = "ca", value_parser = secret_file())]
     ca_key: Option<PathBuf>,
-    /// Days until the nodes' certificates expire; never later than the CA.
+    /// Days until the nodes' certificates and the operator's token expire. A certificate never outlasts the CA.
     #[arg(long, default_value_t = 365, value_parser = clap::value_parser!(u32).range(1..=36_500))]
     days: u32,
     /// The port for clients, TCP and UDP [default: 7401, or that of --existing].
@@ -81,6 +95,10 @@ pub fn run(options: &Options) -> Result<(), Failure> {
     if plan.api_port == plan.raft_port {
         let why = "cannot use one port for the API and for consensus: change --api-port or --raft-port";
         return Err(Failure::new(Exit::Config, why));
+    }
+    for recipient in &options.encrypt_backups_to {
+        encrypted::check_recipient(recipient)
+            .map_err(|why| Failure::new(Exit::Config, format!("cannot use --encrypt-backups-to: {why}")))?;
     }
     let own_ca = options.load_ca()?;
     let (out, parent) = check_destination(&options.out)?;

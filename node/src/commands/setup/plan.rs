@@ -1,5 +1,7 @@
 //! The machines that the arguments name, and the mesh that they belong to.
 
+use std::collections::BTreeMap;
+use std::num::NonZeroU32;
 use std::path::Path;
 
 use statemachine::record::Topology;
@@ -8,14 +10,17 @@ use super::Options;
 use super::host::Host;
 use crate::commands::certs::validate_id;
 use crate::config::Config;
+use crate::config::sections::Member;
 use crate::exit::{Exit, Failure};
 
 pub struct Cluster {
     pub id: String,
-    /// Empty if it runs already.
-    pub hosts: Vec<Host>,
-    /// The API addresses of its nodes.
-    pub addresses: Vec<String>,
+    /// The nodes that get a folder, by their ids.
+    pub hosts: BTreeMap<u64, Host>,
+    /// All its nodes, including those that run already.
+    pub members: Vec<Member>,
+    /// True if the cluster does not exist yet, so that its node 1 creates it.
+    pub is_new: bool,
 }
 
 pub struct Plan {
@@ -34,15 +39,65 @@ fn invalid(why: impl Into<String>) -> Failure {
 }
 
 impl Cluster {
-    fn new<'a>(id: &str, hosts: impl Iterator<Item = &'a str>, port: u16) -> Result<Self, Failure> {
+    fn new<'a>(id: &str, hosts: impl Iterator<Item = &'a str>, ports: [u16; 2]) -> Result<Self, Failure> {
         let hosts = Host::parse_all(hosts).map_err(invalid)?;
         validate_id("cluster", id)?;
+
+        let hosts: BTreeMap<u64, Host> = (1..).zip(hosts).collect();
         Ok(Self {
             id: id.to_owned(),
-            addresses: hosts.iter().map(|host| host.with_port(port)).collect(),
+            members: members_on(&hosts, ports),
             hosts,
+            is_new: true,
         })
     }
+
+    /// Returns the cluster of a running node, with the nodes of `--node`. Each replaces a member of its id or address.
+    fn existing(config: &Config, nodes: &[String], ports: [u16; 2]) -> Result<Self, Failure> {
+        let mut hosts = BTreeMap::new();
+        for text in nodes {
+            let refuse = |why: &str| invalid(format!("cannot use --node {text:?}: {why}"));
+            let (id, host) = text
+                .split_once('=')
+                .and_then(|(id, host)| Some((id.parse::<NonZeroU32>().ok()?, host)))
+                .ok_or_else(|| refuse("it has no node id. Write ID=HOST, with an id from 1"))?;
+            let host = Host::parse(host).map_err(invalid)?;
+            if hosts.insert(u64::from(id.get()), host).is_some() {
+                return Err(refuse("its id is taken. Give each node its own"));
+            }
+        }
+
+        let added = members_on(&hosts, ports);
+        let mut members = config.mesh.members.0.clone();
+        members.retain(|old| !added.iter().any(|new| new.id == old.id || new.api == old.api));
+        members.extend(added);
+        Ok(Self {
+            id: config.mesh.cluster.clone(),
+            hosts,
+            members,
+            is_new: false,
+        })
+    }
+
+    /// Returns the hosts of the members that get no folder.
+    fn running_hosts(&self) -> Vec<Host> {
+        let running = self
+            .members
+            .iter()
+            .filter(|member| !self.hosts.contains_key(&member.id));
+        let mut hosts = Vec::from_iter(running.filter_map(|member| Host::parse(member.api.rsplit_once(':')?.0).ok()));
+        hosts.dedup();
+        hosts
+    }
+}
+
+fn members_on(hosts: &BTreeMap<u64, Host>, [api_port, raft_port]: [u16; 2]) -> Vec<Member> {
+    let members = hosts.iter().map(|(&id, host)| Member {
+        id,
+        raft: host.with_port(raft_port),
+        api: host.with_port(api_port),
+    });
+    members.collect()
 }
 
 impl Plan {
@@ -62,13 +117,10 @@ impl Plan {
                 "cannot set up regions without a witness, which breaks their ties. Name its host with --witness",
             ));
         }
+        let ports = [api_port, raft_port];
         let mut clusters = vec![match &existing {
-            Some(Config { mesh, .. }) => Cluster {
-                id: mesh.cluster.clone(),
-                hosts: Vec::new(),
-                addresses: mesh.members.0.iter().map(|member| member.api.clone()).collect(),
-            },
-            None => Cluster::new(&options.cluster, options.hosts.iter().map(String::as_str), api_port)?,
+            Some(config) => Cluster::existing(config, &options.node, ports)?,
+            None => Cluster::new(&options.cluster, options.hosts.iter().map(String::as_str), ports)?,
         }];
         for text in &options.passive {
             let refuse = |why: &str| invalid(format!("cannot use --passive {text:?}: {why}"));
@@ -82,7 +134,7 @@ impl Plan {
                 return Err(refuse(&format!("a mesh has at most {} clusters", clusters.len())));
             }
             let hosts = hosts.split([',', ' ']).filter(|host| !host.is_empty());
-            clusters.push(Cluster::new(id, hosts, api_port)?);
+            clusters.push(Cluster::new(id, hosts, ports)?);
         }
         let witness = options
             .witness
@@ -90,10 +142,11 @@ impl Plan {
             .map(Host::parse)
             .transpose()
             .map_err(invalid)?;
-        let running = clusters[0].addresses.iter().filter(|_| existing.is_some());
-        let mut running = Vec::from_iter(running.filter_map(|address| Host::parse(address.rsplit_once(':')?.0).ok()));
-        running.dedup();
-        let new = clusters.iter().flat_map(|cluster| &cluster.hosts).chain(&witness);
+        let running = clusters[0].running_hosts();
+        let new = clusters
+            .iter()
+            .flat_map(|cluster| cluster.hosts.values())
+            .chain(&witness);
         Host::check_together(&Vec::from_iter(running.iter().chain(new))).map_err(invalid)?;
         Ok(Self {
             mesh,

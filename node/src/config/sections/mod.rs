@@ -15,7 +15,7 @@ pub use cluster::{Member, Mesh, Node};
 pub use observe::{Audit, Log, LogFormat, LogLevel, Telemetry};
 pub use raft::Raft;
 pub use regions::{Attestation, Replication, Witness};
-pub use storage::{Retention, Storage};
+pub use storage::{Backup, Retention, Storage};
 
 /// The largest integer that JSON represents exactly. Ids and counts do not exceed it.
 pub(super) const INTEGER_MAX: u64 = (1 << 53) - 1;

@@ -1,6 +1,9 @@
-//! `[storage]` and `[retention]`: the stores on disk, and audit checkpoints.
+//! `[storage]`, `[retention]` and `[backup]`: the stores on disk, audit checkpoints, and the host's backups.
+
+use std::path::PathBuf;
 
 use crate::config::settings::{section, within};
+use crate::config::value::Texts;
 
 section! {
     /// The two stores on disk: the log store and the state store.
@@ -51,5 +54,22 @@ section! {
         audit_checkpoint_records: u64 = 1_000_u64 => within(1, 1_000_000);
         /// Time after which the leader signs a checkpoint, if there is any unsigned record.
         audit_checkpoint_interval_ms: u64 = 60_000_u64 => within(100, 86_400_000);
+    }
+}
+
+section! {
+    /// The backups that `meshkit-node backup` saves on this host. That command reads these keys each time it runs. The
+    /// node only reports the newest backup's time in its metrics.
+    pub struct Backup {
+        /// The directory of the backups. If unset, the host saves none.
+        directory: Option<PathBuf> = None;
+        /// The file of a token with the scope `mesh.backup`. Required with `directory`.
+        token_file: Option<PathBuf> = None;
+        /// The time between two backups.
+        interval_ms: u64 = 21_600_000_u64 => within(900_000, 604_800_000);
+        /// The number of backups to keep.
+        keep: u64 = 28_u64 => within(1, 10_000);
+        /// Public keys of `age`. If there are any, backups are encrypted, and each of their private keys can read them.
+        recipients: Texts = Texts::default() => within(0, 64);
     }
 }

@@ -40,7 +40,7 @@ impl Thresholds {
         }
     }
 
-    fn soft_threshold(&self, total_bytes: u64) -> u64 {
+    pub(crate) fn soft_threshold(&self, total_bytes: u64) -> u64 {
         self.soft_bytes
             .max((total_bytes / 100).saturating_mul(self.soft_percent))
     }

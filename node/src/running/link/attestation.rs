@@ -52,9 +52,14 @@ impl Attestation {
         Ok(())
     }
 
+    /// Returns this side's statement, if it has one.
+    pub fn statement(&self) -> Option<Statement> {
+        Statement::read_unverified(&self.0.load().own)
+    }
+
     /// Returns a warning if less than a fifth of the lifetime of this side's statement is left.
     pub fn expiry_warning(&self, now_s: u64) -> Option<String> {
-        let own = Statement::read_unverified(&self.0.load().own)?;
+        let own = self.statement()?;
         match own.exp.saturating_sub(now_s) {
             0 => Some(format!(
                 "the attestation statement {}. {REMEDY}",

@@ -11,7 +11,7 @@ use raft::env::Clock;
 use replication::fencing::{self, PeerReach, Signature, Validity};
 use statemachine::ClusterId;
 
-use crate::running::env::Keys;
+use crate::running::tls::Keys;
 
 /// This node's implementation of [`fencing::Host`].
 pub struct Host {

@@ -14,7 +14,7 @@ use statemachine::cluster::MemberKey;
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
 
-use crate::certs::{RENEW, describe_expired};
+use crate::certs::{RENEW, describe_expired, serial};
 
 const DAY: Duration = Duration::from_secs(86_400);
 
@@ -68,7 +68,8 @@ impl Expiry {
     fn new(of: CertificateKind, der: &[u8]) -> Result<Self, String> {
         let hash = digest(&SHA256, der);
         let fingerprint = hash.as_ref().iter().take(8).map(|byte| format!("{byte:02x}"));
-        let (start, end) = (Duration::from_secs(member_key(der)?.issued_s), not_after(der)?);
+        let end = not_after(der)?;
+        let start = Duration::from_secs(serial::renewed_s(der).unwrap_or(0));
         Ok(Self {
             kind: of,
             fingerprint: fingerprint.collect(),
@@ -143,7 +144,10 @@ pub(super) fn authority_expiries(bundle: &[CertificateDer<'_>]) -> Result<Vec<Ex
 }
 
 /// Returns the expiry of a certificate (DER) as time since 1970.
-pub(super) fn not_after(der: &[u8]) -> Result<Duration, String> {
+///
+/// # Errors
+/// The data is not a certificate.
+pub fn not_after(der: &[u8]) -> Result<Duration, String> {
     let (_, parsed) = X509Certificate::from_der(der).map_err(|error| format!("not a certificate: {error}"))?;
     // Dates before 1970 count as 1970, which has expired too.
     let seconds = u64::try_from(parsed.validity().not_after.timestamp()).unwrap_or(0);
@@ -151,7 +155,10 @@ pub(super) fn not_after(der: &[u8]) -> Result<Duration, String> {
 }
 
 /// Returns the key fingerprint and `notBefore` of a certificate (DER).
-pub(super) fn member_key(der: &[u8]) -> Result<MemberKey, String> {
+///
+/// # Errors
+/// The data is not a certificate.
+pub fn member_key(der: &[u8]) -> Result<MemberKey, String> {
     let (_, parsed) = X509Certificate::from_der(der).map_err(|error| format!("not a certificate: {error}"))?;
     Ok(MemberKey {
         key: fingerprint(parsed.public_key().raw),

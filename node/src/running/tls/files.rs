@@ -1,6 +1,6 @@
 //! The certificates in use. They are read from files, and can be replaced while connections stay open.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -8,6 +8,7 @@ use api_input::{pem, secret};
 use api_quic::quinn::EndpointConfig;
 use api_quic::quinn::crypto::rustls::QuicServerConfig;
 use arc_swap::ArcSwap;
+use parking_lot::Mutex;
 use rustls::client::{Resumption, verify_server_name};
 use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
@@ -25,7 +26,8 @@ use super::expiry::{self, Expiry, ExpiryMetric};
 use super::signer::NodeKey;
 use super::trust::{Side, TrustedConnections};
 use super::verify::NodeVerifier;
-use super::{Error, alpn, endpoint};
+use super::{Error, alpn, endpoint, renewed};
+use crate::certs::files::{self, Secrecy};
 use crate::certs::identity::{self, Identity};
 use crate::config::sections;
 
@@ -34,6 +36,10 @@ pub struct Certificates {
     /// This node's identity, which its certificate must name.
     pub(super) own: Identity,
     current: ArcSwap<TlsConfigs>,
+    /// The section in force. Its lock is held while `current` is replaced.
+    section: Mutex<sections::Tls>,
+    /// The file for a renewed certificate, if the host has a data directory.
+    renewed_file: Option<PathBuf>,
     /// The open connections whose remote side presented a certificate.
     connections: TrustedConnections,
     expiry_metric: ExpiryMetric,
@@ -60,6 +66,8 @@ pub(super) struct TlsConfigs {
     node_verifier: Arc<NodeVerifier>,
     /// The expiry of the node's certificate, of its intermediates, and of each CA.
     expiries: Vec<Expiry>,
+    /// The expiry of the node's certificate, of its intermediates, and of only the CA that has signed them.
+    chain_expiries: Vec<Expiry>,
     /// The fingerprints of the authorities.
     authorities: Vec<String>,
     /// The reason why other nodes refuse the certificate from a client, if they do.
@@ -80,12 +88,26 @@ impl Certificates {
     /// # Errors
     /// A file cannot be used, or the certificate is not this node's.
     pub fn load(tls: &sections::Tls, own: Identity) -> Result<Arc<Self>, Error> {
-        let loaded = TlsConfigs::read(tls, &own)?;
+        Self::load_with(tls, own, None)
+    }
+
+    /// Like [`Certificates::load`], but prefers a renewed certificate in the host's data directory.
+    ///
+    /// # Errors
+    /// As [`Certificates::load`].
+    pub fn load_renewed(tls: &sections::Tls, own: Identity, data_dir: &Path) -> Result<Arc<Self>, Error> {
+        Self::load_with(tls, own, Some(renewed::file_in(data_dir)))
+    }
+
+    fn load_with(tls: &sections::Tls, own: Identity, renewed_file: Option<PathBuf>) -> Result<Arc<Self>, Error> {
+        let loaded = TlsConfigs::read(tls, &own, renewed_file.as_deref())?;
         let expiries = ExpiryMetric::default();
         expiries.set(&loaded.expiries);
         Ok(Arc::new(Self {
             own,
             current: ArcSwap::from_pointee(loaded),
+            section: Mutex::new(tls.clone()),
+            renewed_file,
             connections: TrustedConnections::default(),
             expiry_metric: expiries,
         }))
@@ -99,18 +121,62 @@ impl Certificates {
     /// # Errors
     /// A file cannot be used, or the other nodes would reject the certificate. Nothing changes in that case.
     pub fn reload(&self, tls: &sections::Tls, is_current: impl FnOnce(MemberKey) -> bool) -> Result<usize, Error> {
-        let loaded = Arc::new(TlsConfigs::read(tls, &self.own)?);
+        let mut section = self.section.lock();
+        let loaded = TlsConfigs::read(tls, &self.own, self.renewed_file.as_deref())?;
         if !is_current(loaded.signer.member_key()) {
             let why = "was issued before the certificate in use, so the other nodes would refuse its key. Issue a new one \
                        (`meshkit-node certs node`), on a machine whose clock is right";
             return Err(file_error(&tls.cert_file, why));
         }
+        self.check_keeps_client_use(&loaded)?;
+
+        section.clone_from(tls);
+        Ok(self.activate(loaded))
+    }
+
+    /// Stores a renewal of the certificate in use (a PEM chain), and presents it on new connections.
+    ///
+    /// # Errors
+    /// It is no such renewal, the other files cannot be used, or it cannot be stored. Nothing changes in that case.
+    pub fn install(&self, renewal: &str) -> Result<(), Error> {
+        let file = self.renewed_file.as_deref();
+        let file = file.ok_or_else(|| Error::Mismatch("this host has no data directory".to_owned()))?;
+        let chain = pem::certificates(renewal.as_bytes()).map_err(|problem| Error::Mismatch(problem.to_string()))?;
+
+        let section = self.section.lock();
+        renewed::check_renews(&chain, &self.current().chain).map_err(Error::Mismatch)?;
+        let loaded = TlsConfigs::build(&with_cert_file(&section, file), chain, &self.own)?;
+        self.check_keeps_client_use(&loaded)?;
+
+        let stored = files::replace(file, renewal.as_bytes(), Secrecy::Public);
+        stored.map_err(|error| file_error(file, error.to_string()))?;
+        self.activate(loaded);
+        Ok(())
+    }
+
+    fn check_keeps_client_use(&self, loaded: &TlsConfigs) -> Result<(), Error> {
         if self.check_client_use().is_ok() && matches!(self.own, Identity::Node { .. }) {
             loaded.check_client_use()?;
         }
+        Ok(())
+    }
+
+    /// Puts new configurations in force. Returns the number of connections that lose their identity.
+    fn activate(&self, loaded: TlsConfigs) -> usize {
+        let loaded = Arc::new(loaded);
         self.expiry_metric.set(&loaded.expiries);
         self.current.store(loaded.clone());
-        Ok(self.connections.revoke_if(|side, chain| !loaded.trusts(side, chain)))
+        self.connections.revoke_if(|side, chain| !loaded.trusts(side, chain))
+    }
+
+    /// Returns the identity that the own certificate names.
+    pub fn identity(&self) -> &Identity {
+        &self.own
+    }
+
+    /// Returns the expiry of the own certificate, of its intermediates, and of the CA that it comes from.
+    pub fn chain_expiries(&self) -> Vec<Expiry> {
+        self.current.load().chain_expiries.clone()
     }
 
     /// Returns the remote identity after a handshake that used `handshake_configs`, or `None` if no certificate was
@@ -146,7 +212,7 @@ impl Certificates {
     }
 
     /// Returns the expiry of the node's certificate in seconds since 1970.
-    pub(super) fn not_after_s(&self) -> u64 {
+    pub fn not_after_s(&self) -> u64 {
         let current = self.current.load();
         let own = current
             .expiries
@@ -235,20 +301,39 @@ impl ClientCertificates for Certificates {
 }
 
 impl TlsConfigs {
-    fn read(tls: &sections::Tls, own: &Identity) -> Result<Self, Error> {
+    fn read(tls: &sections::Tls, own: &Identity, renewed_file: Option<&Path>) -> Result<Self, Error> {
+        let configured = read_certificates(&tls.cert_file)?;
+        let renewal = renewed_file.and_then(|file| renewed::read(file, &configured));
+        let Some((file, renewal)) = renewed_file.zip(renewal) else {
+            return Self::build(tls, configured, own);
+        };
+
+        // The renewal may have ended first, or its CA may have been dropped.
+        Self::build(&with_cert_file(tls, file), renewal, own)
+            .or_else(|error| Self::build(tls, configured, own).map_err(|_| error))
+    }
+
+    /// Reads the other files of `tls` for a chain. Errors about the chain name `tls.cert_file`.
+    fn build(tls: &sections::Tls, chain: Vec<CertificateDer<'static>>, own: &Identity) -> Result<Self, Error> {
         let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let authorities = read_certificates(&tls.ca_file)?;
         let mut expiries = expiry::authority_expiries(&authorities).map_err(|why| file_error(&tls.ca_file, why))?;
         let fingerprints = authorities.iter().map(|der| fingerprint(der).to_string()).collect();
-        let roots = Arc::new(root_store(authorities, &tls.ca_file)?);
-        let chain = read_certificates(&tls.cert_file)?;
-        expiries.push(check_own_certificate(&chain, own, &tls.cert_file)?);
+        let roots = Arc::new(root_store(authorities.clone(), &tls.ca_file)?);
+
+        let mut chain_expiries = vec![check_own_certificate(&chain, own, &tls.cert_file)?];
         let intermediates = expiry::authority_expiries(chain.get(1..).unwrap_or_default());
-        for intermediate in intermediates.map_err(|why| file_error(&tls.cert_file, why))? {
-            if !expiries.contains(&intermediate) {
-                expiries.push(intermediate);
+        chain_expiries.extend(intermediates.map_err(|why| file_error(&tls.cert_file, why))?);
+        let issuers = authorities.into_iter().zip(&expiries);
+        let issuers = issuers.filter(|(authority, _)| is_issued_by(&chain, authority, &provider, own));
+        // A CA whose own certificate was renewed may be in the bundle twice.
+        chain_expiries.extend(issuers.map(|(_, expiry)| expiry.clone()).max_by_key(Expiry::unix_s));
+        for expiry in &chain_expiries {
+            if !expiries.contains(expiry) {
+                expiries.push(expiry.clone());
             }
         }
+
         let key = read(&tls.key_file)?;
         if let Some(warning) = secret::permission_warning(&tls.key_file) {
             tracing::warn!("{warning}");
@@ -257,7 +342,7 @@ impl TlsConfigs {
         let verifier = Arc::new(NodeVerifier::new(roots.clone(), provider.clone(), own.clone()));
         // The node's own certificate must pass the checks that other nodes will apply to it.
         let verified = verifier.verify_chain(&chain, UnixTime::now());
-        verified.map_err(|error| Error::Mismatch(describe_refusal(&error, "serverAuth", &chain, tls)))?;
+        verified.map_err(|error| own_chain_error(&error, &chain, tls))?;
         let leaf = chain.first().map(|leaf| leaf.to_vec()).unwrap_or_default();
         let signer = NodeKey::new(&leaf, &key()?).map_err(|why| file_error(&tls.key_file, why))?;
         let endpoint = endpoint::settings(key()?.secret_der()).map_err(Error::Mismatch)?;
@@ -309,6 +394,7 @@ impl TlsConfigs {
             )?),
             chain,
             expiries,
+            chain_expiries,
             authorities: fingerprints,
             client_refusal,
         })
@@ -336,6 +422,33 @@ impl TlsConfigs {
             Side::Accepted => self.client_verifier.verify_client_cert(leaf, intermediates, at).is_ok(),
             Side::Dialled => self.node_verifier.verify_chain(chain, at).is_ok(),
         }
+    }
+}
+
+fn with_cert_file(tls: &sections::Tls, file: &Path) -> sections::Tls {
+    sections::Tls {
+        cert_file: file.to_owned(),
+        ..tls.clone()
+    }
+}
+
+fn is_issued_by(
+    chain: &[CertificateDer<'_>],
+    authority: &CertificateDer<'_>,
+    provider: &Arc<CryptoProvider>,
+    own: &Identity,
+) -> bool {
+    let mut roots = RootCertStore::empty();
+    roots.add_parsable_certificates([authority.clone()]);
+    let verifier = NodeVerifier::new(Arc::new(roots), provider.clone(), own.clone());
+    verifier.verify_chain(chain, UnixTime::now()).is_ok()
+}
+
+fn own_chain_error(error: &rustls::Error, chain: &[CertificateDer<'_>], tls: &sections::Tls) -> Error {
+    let why = describe_refusal(error, "serverAuth", chain, tls);
+    match error {
+        rustls::Error::InvalidCertificate(CertificateError::NotValidYetContext { .. }) => Error::NotYetValid(why),
+        _ => Error::Mismatch(why),
     }
 }
 

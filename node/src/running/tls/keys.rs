@@ -9,7 +9,18 @@ use x509_parser::prelude::FromDer;
 
 use super::{Certificates, expiry};
 use crate::certs::identity::{self, Identity};
-use crate::running::env::Keys;
+
+/// The node's certificate and key, as failover uses them.
+pub trait Keys: Send + Sync + 'static {
+    /// Returns the certificate's validity period. A simulated node has none.
+    fn validity(&self) -> Option<Validity>;
+
+    /// Signs a message, so that any node of the mesh can verify it.
+    fn sign(&self, message: &[u8]) -> Result<Signature, String>;
+
+    /// Verifies a signature by a node of this mesh, and returns that node's cluster.
+    fn verify(&self, message: &[u8], signature: &Signature) -> Result<ClusterId, String>;
+}
 
 impl Keys for Certificates {
     fn validity(&self) -> Option<Validity> {

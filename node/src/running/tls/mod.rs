@@ -14,18 +14,24 @@ pub mod files;
 mod keys;
 pub mod listen;
 pub mod quic;
+mod renewed;
+mod renewer;
 mod signer;
 mod trust;
 mod verify;
 
 pub use dial::TlsDial;
 pub use files::Certificates;
+pub use keys::Keys;
 pub use listen::{ListenerKind, TlsListen};
 pub use quic::QuicListener;
+pub use renewer::RenewerDial;
 
 use std::path::PathBuf;
 
 use raft::env::Purpose;
+
+use crate::exit::{Exit, Failure};
 
 /// An error in the TLS files.
 #[derive(Debug, thiserror::Error)]
@@ -41,6 +47,22 @@ pub enum Error {
     /// The files are valid, but do not match each other or this node.
     #[error("{0}")]
     Mismatch(String),
+    /// By this machine's clock, the own certificate's validity has not begun.
+    #[error("{0}")]
+    NotYetValid(String),
+}
+
+impl Error {
+    /// Returns the failure of a node or witness that cannot start with these files.
+    pub fn at_start(&self) -> Failure {
+        match self {
+            // After a boot, the clock may be behind until the time service has set it. Supervisors restart after exit 1.
+            Self::NotYetValid(why) => {
+                Failure::new(Exit::Failed, format!("{why}. A restart helps once the clock is set"))
+            }
+            Self::File { .. } | Self::Mismatch(_) => Failure::new(Exit::Config, self.to_string()),
+        }
+    }
 }
 
 /// Installs aws-lc-rs as the process's crypto provider. Repeated calls have no effect.

@@ -279,10 +279,9 @@ async fn certificates_are_replaced_while_connections_go_on() {
 
 #[test]
 fn the_nodes_key_signs_what_its_certificate_verifies() {
-    use controllers::Signer;
     let mesh = Mesh::new();
     let (one, _) = mesh.certificates(node("m", "c", 1));
-    let signed = one.sign(b"checkpoint").unwrap();
+    let signed = controllers::Signer::sign(&*one, b"checkpoint").unwrap();
     assert!(verifies(&signed, b"checkpoint"));
     assert!(!verifies(&signed, b"other"));
 }
@@ -290,7 +289,6 @@ fn the_nodes_key_signs_what_its_certificate_verifies() {
 /// A hand-over is signed and verified through these two calls.
 #[test]
 fn nodes_with_rsa_and_ecdsa_keys_verify_each_others_signatures() {
-    use crate::running::env::Keys;
     let mesh = Mesh::new();
     let (ecdsa, _) = mesh.certificates(node("m", "east", 1));
     let own = node("m", "west", 1);
@@ -300,7 +298,7 @@ fn nodes_with_rsa_and_ecdsa_keys_verify_each_others_signatures() {
     params.subject_alt_names = vec![rcgen::SanType::URI(own.to_string().try_into().unwrap())];
     std::fs::write(&tls.key_file, key.serialize_pem()).unwrap();
     std::fs::write(&tls.cert_file, params.self_signed(&key).unwrap().pem()).unwrap();
-    let certificate = issue::renew(&mesh.ca, &tls.cert_file, &tls.key_file, 5).unwrap();
+    let certificate = issue::renew(&mesh.ca, &tls.cert_file, Some(&tls.key_file), 5).unwrap();
     std::fs::write(&tls.cert_file, certificate).unwrap();
     let rsa = Certificates::load(&tls, own).unwrap();
     for (signer, verifier, cluster) in [(&rsa, &ecdsa, "west"), (&ecdsa, &rsa, "east")] {
@@ -319,7 +317,6 @@ fn verifies(signed: &controllers::Signed, message: &[u8]) -> bool {
 
 #[test]
 fn a_signature_and_its_certificate_are_of_one_key_while_keys_are_replaced() {
-    use controllers::Signer;
     let mesh = Mesh::new();
     let own = node("m", "c", 1);
     let (one, first) = mesh.certificates(own.clone());
@@ -332,7 +329,7 @@ fn a_signature_and_its_certificate_are_of_one_key_while_keys_are_replaced() {
         });
         let mut seen = std::collections::BTreeSet::new();
         while !replacing.is_finished() {
-            let signed = one.sign(b"checkpoint").unwrap();
+            let signed = controllers::Signer::sign(&*one, b"checkpoint").unwrap();
             assert!(
                 verifies(&signed, b"checkpoint"),
                 "a signature with another key's certificate"
@@ -427,8 +424,6 @@ fn expiry_metric_covers_all_certificates_in_use() {
 
 #[test]
 fn hand_over_signature_counts_only_for_its_message_and_from_a_node_of_the_mesh() {
-    use crate::Keys;
-
     let mesh = Mesh::new();
     let (verifier, _) = mesh.certificates(node("m", "west", 1));
     let sign = |mesh: &Mesh, identity| mesh.certificates(identity).0.sign(b"message").unwrap();

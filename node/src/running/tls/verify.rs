@@ -24,6 +24,7 @@ pub(super) struct NodeVerifier {
     provider: Arc<CryptoProvider>,
     own: Identity,
     purpose: Purpose,
+    accepts_expired: bool,
 }
 
 impl NodeVerifier {
@@ -33,6 +34,15 @@ impl NodeVerifier {
             provider,
             own,
             purpose: Purpose::Raft,
+            accepts_expired: false,
+        }
+    }
+
+    /// Returns a verifier for `certs renew-all`, which accepts all hosts of the mesh even after their expiry.
+    pub(super) fn for_renewal(&self) -> Self {
+        Self {
+            accepts_expired: true,
+            ..self.for_purpose(Purpose::Link)
         }
     }
 
@@ -61,7 +71,10 @@ impl NodeVerifier {
                 ));
             }
             Some(found @ (Identity::Node { .. } | Identity::Witness { .. })) => found,
-            Some(Identity::Client { .. } | Identity::Peer { .. } | Identity::Service { .. }) | None => {
+            Some(
+                Identity::Client { .. } | Identity::Peer { .. } | Identity::Service { .. } | Identity::Renewer { .. },
+            )
+            | None => {
                 return Err("its certificate names neither a node nor a witness. Check the address".to_owned());
             }
         };
@@ -89,12 +102,19 @@ impl NodeVerifier {
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
     ) -> Result<(), Error> {
+        let mut at = now;
+        if self.accepts_expired {
+            let chain = std::iter::once(leaf.as_ref()).chain(intermediates.iter().map(AsRef::as_ref));
+            let ends = chain.filter_map(|der| expiry::not_after(der).ok());
+            at = ends.map(UnixTime::since_unix_epoch).fold(now, UnixTime::min);
+        }
+
         let parsed = ParsedCertificate::try_from(leaf)?;
         verify_server_cert_signed_by_trust_anchor(
             &parsed,
             &self.roots,
             intermediates,
-            now,
+            at,
             self.provider.signature_verification_algorithms.all,
         )
     }

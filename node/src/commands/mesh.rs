@@ -1,4 +1,4 @@
-//! Runs `mesh`, which finds its context and its token in the pod's environment.
+//! Runs the program `mesh`. In a pod, it finds its context and its token in the environment.
 
 use std::process::Stdio;
 use std::time::Duration;
