@@ -27,6 +27,7 @@ use crate::{
 mod attempt;
 mod builder;
 mod call;
+mod companions;
 mod connect;
 mod heartbeats;
 mod outcome;
@@ -40,6 +41,7 @@ mod stream;
 mod target;
 
 pub use builder::Builder;
+pub(crate) use companions::Follower;
 pub use stream::Stream;
 
 /// A client of a mesh. Cheap to clone; clones share connections and the known leader.
@@ -65,6 +67,7 @@ struct Shared {
     /// The pool of the peers and routers that derive from this client.
     lasting_pool: Arc<Pool>,
     role: Option<Role>,
+    link: Arc<Mutex<companions::Link>>,
     pulse: Arc<Mutex<pulse::Pulse>>,
     heartbeats: Arc<Mutex<heartbeats::Heartbeats>>,
     /// The node of the last attempt to open a stream.
@@ -138,6 +141,8 @@ impl Client {
     pub fn with_token(&self, token: &SecretString) -> Result<Self> {
         let shared = Shared {
             token: Some(bearer(token)?),
+            // The routers of one principal must not use the secrets of another's peers.
+            link: Arc::default(),
             heartbeats: Arc::default(),
             recent: Arc::new(Mutex::new(self.shared.recent.lock().clone())),
             ..Shared::clone(&self.shared)
@@ -199,14 +204,24 @@ impl Client {
         self.shared.credentials.take_warnings()
     }
 
-    /// Returns true if the token or certificate may have changed since the client was made.
+    /// Returns the `authorization` header of the context's token, as of the last read of its file.
+    pub(crate) fn context_authorization(&self) -> Option<Header> {
+        self.shared.credentials.authorization()
+    }
+
+    /// Returns true if the client may have another credential than the one that it began with.
     pub(crate) fn has_new_credential(&self) -> bool {
-        self.shared.credentials.has_new_credential()
+        self.shared.credentials.has_new_credential() || self.shared.can_use_peer_secret()
     }
 
     /// Returns the configured endpoints.
     pub fn endpoints(&self) -> &[Endpoint] {
         &self.shared.endpoints
+    }
+
+    /// Returns the endpoints at which another process would find the mesh, most promising first.
+    pub(crate) fn known_endpoints(&self) -> Vec<Endpoint> {
+        self.shared.directory.table().known_endpoints()
     }
 
     /// Returns the CA file, if the client was made from a context that names one.
@@ -301,9 +316,12 @@ methods::typed_calls!(Client);
 impl Shared {
     /// Takes a current token from the source, unless the client sends a token of its own.
     async fn poll_token_source(&self) -> Result<()> {
-        match self.token {
-            Some(_) => Ok(()),
-            None => self.credentials.poll_source().await,
+        if self.token.is_some() {
+            return Ok(());
+        }
+        match self.credentials.poll_source().await {
+            Err(error) if !self.turn_to_peer_secret() => Err(error),
+            Ok(()) | Err(_) => Ok(()),
         }
     }
 

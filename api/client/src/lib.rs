@@ -54,6 +54,7 @@ pub mod exit_proof;
 pub mod methods;
 pub mod peer;
 mod pool;
+mod responses;
 mod rng;
 pub mod router;
 mod routing;

@@ -37,6 +37,8 @@ pub(crate) struct Rpc {
     pub(crate) needs_leader: bool,
     /// True if the request asks for the routing table even if its version is known.
     pub(crate) is_probe: bool,
+    /// True if a follower shall forward the request to its leader, instead of redirecting it.
+    pub(crate) is_forwarded: bool,
 }
 
 impl Rpc {
@@ -46,6 +48,7 @@ impl Rpc {
             mutation: M::MUTATION,
             needs_leader: M::LEADER,
             is_probe: false,
+            is_forwarded: false,
         }
     }
 }
@@ -188,6 +191,8 @@ methods! {
     record join_peer = JoinPeer("JoinService", "JoinPeer"): JoinPeerRequest -> JoinPeerResponse;
     /// Frees the name of a joined peer that has stopped all its shards. Needs the peer's secret.
     record leave_peer = LeavePeer("JoinService", "LeavePeer"): LeavePeerRequest -> Peer;
+    /// Reports that a process was killed before it had saved its changes. Needs the peer's secret.
+    record report_unsaved = ReportUnsaved("JoinService", "ReportUnsaved"): ReportUnsavedRequest -> Peer;
     /// Stops new work from reaching the peer.
     record cordon_peer = CordonPeer("PeerService", "CordonPeer"): CordonPeerRequest -> Peer;
     /// Lets new work reach the peer again.
@@ -275,6 +280,8 @@ methods! {
     read list_namespaces = ListNamespaces("NamespaceService", "ListNamespaces"): ListNamespacesRequest -> ListNamespacesResponse;
     /// Returns one namespace.
     read get_namespace = GetNamespace("NamespaceService", "GetNamespace"): GetNamespaceRequest -> Namespace;
+    /// Returns the secret key with which a namespace's peers prove that a forwarded request is theirs.
+    leader get_forwarding_key = GetForwardingKey("NamespaceService", "GetForwardingKey"): GetForwardingKeyRequest -> ForwardingKey;
     /// Creates a namespace. The operation that the response names creates its shards.
     record create_namespace = CreateNamespace("NamespaceService", "CreateNamespace"): CreateNamespaceRequest -> Namespace;
     /// Changes a namespace's placement strategy and number of replicas.
@@ -315,6 +322,8 @@ methods! {
     record merge_shards = MergeShards("ShardService", "MergeShards"): MergeShardsRequest -> ResizeShardsResponse;
     /// Reports that a peer is alive, and returns its lease. A [`Peer`](crate::peer::Peer) does this automatically.
     leader heartbeat = Heartbeat("PresenceService", "Heartbeat"): HeartbeatRequest -> HeartbeatResponse;
+    /// Adds the requests that have failed at a proxy to its service's figures. A repeated call counts them twice.
+    leader report_requests = ReportRequests("PresenceService", "ReportRequests"): ReportRequestsRequest -> ReportRequestsResponse;
     /// Lists the peers' latest heartbeats in order of id.
     read list_presence = ListPresence("PresenceService", "ListPresence"): ListPresenceRequest -> ListPresenceResponse;
     /// Lists the load of shards, as their owners report it to the leader.

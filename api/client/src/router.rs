@@ -18,7 +18,8 @@ use tonic::Code;
 
 pub use self::connect::RouterBuilder;
 use crate::{
-    Error, Result, ShardMap,
+    Client, Error, Result, ShardMap,
+    peer::Member,
     rng::scramble,
     shards::{HashRange, Located, Miss, Reader, Standing, Token},
 };
@@ -93,6 +94,31 @@ impl Router {
     /// Returns true if the map may be out of date: its watch is broken, still catching up, or silent for 3 s.
     pub fn believed(&self) -> bool {
         !self.map.is_current()
+    }
+
+    /// Returns the reason why the router cannot follow a mesh that is there. A server should then report that it is not ready.
+    ///
+    /// That is the case once the map has been unconfirmed for 10 s, in which a peer's heartbeats were answered or the mesh
+    /// refused the router's credential. A router is not stuck while the whole control plane is away. The call is cheap.
+    pub fn stuck(&self) -> Option<String> {
+        self.map.stuck()
+    }
+
+    /// Follows the mesh for as long as `member` does, which must have joined the same mesh.
+    ///
+    /// The router then uses the peer's secret if the mesh refuses its own credential, and the peer's heartbeats report it
+    /// if it is [stuck](Router::stuck). That needs no call if both were made from one [`Client`], or from the default context.
+    pub fn follow_with(&self, member: &Member) {
+        if let Some(peer) = member.client() {
+            self.map.follow_with(&peer, member.service());
+        }
+    }
+
+    /// Returns the client with which the router follows the mesh; `None` for a [fixed](ShardMap::fixed) map.
+    ///
+    /// Use it to read or watch the router's namespace. It may send a peer's secret, which allows little else.
+    pub fn client(&self) -> Option<Client> {
+        self.map.client()
     }
 
     /// Returns the map's revision and age, and the latest errors of its watch and its cache file.

@@ -2,6 +2,7 @@
 
 mod file;
 mod nodes;
+mod silences;
 mod table;
 
 use std::{collections::BTreeMap, time::Duration};
@@ -12,6 +13,7 @@ use tokio::{sync::Notify, time::Instant};
 use crate::Endpoint;
 pub(crate) use file::RoutingFile;
 pub(crate) use nodes::Role;
+use silences::Silences;
 pub(crate) use table::Table;
 
 /// Routing state shared by all clients that derive from one builder.
@@ -19,6 +21,7 @@ pub(crate) struct Directory {
     table: Mutex<Table>,
     file: Option<RoutingFile>,
     probes: Mutex<BTreeMap<String, Probe>>,
+    silences: Mutex<Silences>,
     /// Notified when the table changes or a probe ends.
     pub(crate) changed: Notify,
 }
@@ -50,12 +53,17 @@ impl Directory {
             table: Mutex::new(table),
             file,
             probes: Mutex::default(),
+            silences: Mutex::default(),
             changed: Notify::new(),
         }
     }
 
     pub(crate) fn table(&self) -> MutexGuard<'_, Table> {
         self.table.lock()
+    }
+
+    pub(crate) fn silences(&self) -> MutexGuard<'_, Silences> {
+        self.silences.lock()
     }
 
     /// Applies `change`, which returns true if it changed the table. Changes are rare, so the file is written inline.

@@ -227,6 +227,9 @@ impl<M: WatchMethod> Watch<M> {
                 return Err(Error::local("internal", tonic::Code::Internal, detail, hint));
             }
             Part::Revision | Part::Progress | Part::Snapshot { last: true } => {
+                if self.revision > 0 && revision > self.revision {
+                    self.client.on_new_revision();
+                }
                 self.revision = self.revision.max(revision);
                 (self.failing_since, self.retry_at) = (None, None);
                 let stream = self.stream.as_ref().filter(|_| !token.is_empty());

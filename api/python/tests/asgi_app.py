@@ -2,6 +2,7 @@
 
 import asyncio
 import hashlib
+import json
 import os
 from collections import defaultdict
 from collections.abc import AsyncIterator
@@ -88,10 +89,26 @@ async def block(key: str) -> None:
         await asyncio.sleep(0.02)
 
 
+@api.get("/report/{key}")
+async def report(key: str) -> StreamingResponse:
+    async def lines() -> AsyncIterator[str]:
+        yield "first "
+        await block(key)
+        yield "last"
+
+    return StreamingResponse(lines())
+
+
 @api.get("/refuse/{key}")
 async def refuse(key: str) -> Response:
     note(f"refuse {key}")
     return Response(status_code=421, headers={"Mesh-Refused": "not_owner"})
+
+
+@api.get("/balance/{key}")
+async def balance() -> Response:
+    """Has the headers of an application that relays another server's response, and has changed its body."""
+    return Response(b"balance=1000", headers={"Content-Length": "9", "Transfer-Encoding": "chunked"})
 
 
 class Echo(Response):
@@ -117,6 +134,13 @@ api.add_route("/endless/{key}", Endless(), ["GET"])  # type: ignore[arg-type]
 
 advertise = os.environ.get("ADVERTISE", "127.0.0.1")
 reads = os.environ.get("READS", "").split()
+options = json.loads(os.environ.get("OPTIONS", "{}"))
 app = Middleware(
-    api, os.environ["SERVICE"], key=["query:id", "path:2"], advertise=advertise, reads=reads, listener=Listener()
+    api,
+    os.environ["SERVICE"],
+    key=os.environ.get("KEYS", "query:id path:2").split(),
+    advertise=advertise,
+    reads=reads,
+    listener=Listener(),
+    **options,
 )

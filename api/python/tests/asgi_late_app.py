@@ -22,6 +22,8 @@ def load(key: str) -> int:
 async def lifespan(_: FastAPI) -> AsyncIterator[None]:
     yield
     await asyncio.sleep(0.5)
+    if "UNSAVED" in os.environ:
+        raise OSError("the store is away")
     for key, value in unsaved.items():
         (STORE / key).write_text(str(value))
 

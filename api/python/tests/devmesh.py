@@ -7,6 +7,7 @@ import os
 import re
 import shutil
 import signal
+import socket
 import subprocess
 import time
 from collections.abc import Callable
@@ -117,6 +118,35 @@ class DevMesh:
             "list",
         ]
         wait_for(lambda: subprocess.run(read, capture_output=True, timeout=PATIENCE, check=False).returncode == 0)
+
+    def replace_node(self, old: int, new: int) -> None:
+        """Follows docs/runbooks/replace-a-node.md, with the ids of the nodes. Only the admin's context is updated."""
+        program = PROGRAMS / "meshkit-node"
+        folder = self.data_dir / f"node-{new}"
+        folder.mkdir()
+        subject = f"--mesh dev --cluster dev-1 --node {new} --host 127.0.0.1".split()
+        authority = ["--ca", str(self.data_dir / "ca.crt"), "--ca-key", str(self.data_dir / "ca.key")]
+        run(program, "certs", "node", *authority, *subject, "--out", folder / "node")
+
+        with socket.create_server(("127.0.0.1", 0)) as one, socket.create_server(("127.0.0.1", 0)) as other:
+            api, raft = (f"127.0.0.1:{probe.getsockname()[1]}" for probe in (one, other))
+        template = Path(self.nodes[0]["config"])
+        config = template.read_text().replace(str(template.parent), str(folder))
+        config = re.sub(r"\[\[mesh\.members\]\][^\[]*", "", config).replace("\nid = 1\n", f"\nid = {new}\n")
+        config = re.sub(r"\[api\]\nlisten = .*", f'[api]\nlisten = "{api}"\nadvertise = "{api}"', config)
+        config = re.sub(r"\[raft\]\nlisten = .*", f'[raft]\nlisten = "{raft}"\nadvertise = "{raft}"', config)
+        (folder / "node.toml").write_text(config)
+
+        self._retry("members", "invite", str(new), "--out", str(folder / "token"))
+        self._spawn(program, "join", "--config", folder / "node.toml", "--token-file", folder / "token")
+        self._retry("members", "promote", str(new))
+        self.context.write_text(self.context.read_text().replace("endpoints = [", f'endpoints = ["https://{api}", '))
+        self._retry("members", "remove", str(old), "--yes")
+
+    def _retry(self, *arguments: str) -> None:
+        """Repeats a change of the nodes, which the mesh refuses until they have caught up."""
+        command: list[str | Path] = [PROGRAMS / "mesh", "--context", self.context, *arguments, "--reason", "a test"]
+        wait_for(lambda: subprocess.run(command, capture_output=True, timeout=PATIENCE, check=False).returncode == 0)
 
     def restore(self, backup: Path, cluster: str, *flags: str) -> None:
         """Replaces the only node, which was killed, by a restored one at the same address."""

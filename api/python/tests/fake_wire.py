@@ -2,11 +2,12 @@
 
 import asyncio
 import selectors
-from collections.abc import AsyncGenerator, Sequence
+from collections.abc import AsyncGenerator, Iterable, Sequence
 from typing import Any
 
 from meshkit import MeshError, v1
 from meshkit._feed import Begun, Broken, Update
+from meshkit._keys import HashRange
 
 ENDPOINT = "127.0.0.1:9001"
 PREPARING, STOPPING = v1.Shard.Move.PREPARING, v1.Shard.Move.STOPPING
@@ -49,6 +50,7 @@ class FakeWire:
         self.heartbeats: list[v1.HeartbeatRequest] = []
         self.acks: list[tuple[int, int, bool]] = []
         self.has_left = self.has_failed = self.has_crashed = self.is_closed = False
+        self.unsaved: list[tuple[list[HashRange], str]] = []
         self._history: list[Update] = []
 
     def put(self, *shards: v1.Shard, removed: Sequence[int] = ()) -> None:
@@ -98,6 +100,9 @@ class FakeWire:
 
     async def report_crash(self, peer: str, timeout: float) -> None:
         self.has_crashed = True
+
+    async def report_unsaved(self, peer: str, namespace: str, ranges: Iterable[HashRange], detail: str) -> None:
+        self.unsaved.append((list(ranges), detail))
 
     async def close(self) -> None:
         self.is_closed = True

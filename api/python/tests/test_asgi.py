@@ -257,6 +257,51 @@ def test_move_admits_requests_beside_a_slow_one_and_then_holds_them(
     assert before not in {reply["pid"] for reply in replies}
 
 
+@pytest.mark.parametrize("event", ["stop under overlap", "disabled shard"])
+def test_requests_beyond_the_drain_time_finish_if_no_move_waits_for_them(
+    shared: DevMesh, tmp_path: Path, stack: ExitStack, event: str
+) -> None:
+    service = Service(shared, tmp_path, stack, 1)
+    if event == "stop under overlap":
+        service.admin.set_namespace_policy(
+            v1.SetNamespacePolicyRequest(id=service.name, policy={"hand_off": "OVERLAP"})
+        )
+    servers = [service.start(UVICORN, OPTIONS='{"drain": 3, "linger": 0}') for _ in range(2)]
+    (pid,) = {call(server.address(), "GET /inspect/a").json()["pid"] for server in servers}
+    owner, other = sorted(servers, key=lambda server: server.process.pid != pid)
+    name, _ = service.owner_and_other()
+
+    clients = stack.enter_context(ThreadPoolExecutor())
+    for key in "ab":
+        stack.callback((tmp_path / f"release-{key}").touch)
+    slow = [clients.submit(call, other.address(), request) for request in ("PUT /block/a", "GET /report/b")]
+    wait_for(lambda: {"block a", "block b"} <= set(service.events()))
+    if event == "stop under overlap":
+        owner.process.terminate()
+        wait_for(lambda: service.shards()[0].owner != name)
+    else:
+        shared.cli("shards", "disable", f"{service.name}/0", "--yes")
+
+    assert not wait(slow, 4).done
+    for key in "ab":
+        (tmp_path / f"release-{key}").touch()
+    assert [reply.result().body for reply in slow] == [b"null", b"first last"]
+    if event == "disabled shard":
+        owner.process.terminate()
+    assert owner.process.wait(PATIENCE) == -signal.SIGTERM and name not in service.peers()
+    assert "Traceback" not in owner.log.read_text() and "ERROR" not in owner.log.read_text()
+
+
+def test_status_tells_of_a_shutdown_that_could_not_save(shared: DevMesh, tmp_path: Path, stack: ExitStack) -> None:
+    service = Service(shared, tmp_path, stack, 4)
+    server = service.start(UVICORN, "asgi_late_app:app", UNSAVED="1")
+    assert call(server.address(), "POST /count/a").json() == 1
+    server.process.terminate()
+    server.process.wait(PATIENCE)
+    findings = service.admin.get_status(v1.GetStatusRequest()).findings
+    assert any(service.name in one.detail and "shutdown failed" in one.detail for one in findings), findings
+
+
 def start_late_savers(service: Service, count: int) -> list[Server]:
     """Returns the servers of a service with one shard, the owner first."""
     servers = [service.start(UVICORN, "asgi_late_app:app") for _ in range(count)]

@@ -5,6 +5,7 @@ import signal
 from asyncio import sleep
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager, nullcontext
+from random import Random
 from types import SimpleNamespace
 from typing import Any
 from unittest.mock import AsyncMock
@@ -27,8 +28,13 @@ STOPPED = [(8, STOPPING, False)]
 @pytest.fixture
 def wire(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeWire]:
     """The worker has no port and no map, so it serves only its own keys."""
-    fake, follower = FakeWire(), SimpleNamespace(map=None, wait_for_change=lambda *_: sleep(0.05))
-    router = SimpleNamespace(_follower=follower, owner=lambda _: SimpleNamespace(peer="a", shard=8))
+    fake = FakeWire()
+    client = AsyncMock()
+    client.get_namespace.return_value = v1.Namespace()
+    client.get_forwarding_key.return_value = v1.ForwardingKey()
+    monkeypatch.setattr("meshkit.asgi._namespace.Namespace.following", lambda *_: nullcontext())
+    follower = SimpleNamespace(map=None, wait_for_change=lambda *_: sleep(0.05), client=client)
+    router = SimpleNamespace(_follower=follower, stuck=None, owner=lambda _: SimpleNamespace(peer="a", shard=8))
     monkeypatch.setattr("meshkit._member.member.ClientWire", lambda *_: fake)
     monkeypatch.setattr("meshkit._router.AsyncRouter.connect", AsyncMock(return_value=nullcontext(router)))
     monkeypatch.setattr("meshkit.asgi._listener.PeerListener.serve", lambda *_: nullcontext(("127.0.0.1", 1)))
@@ -86,10 +92,12 @@ class Worker:
 
         self.app = wrap("orders", api, key="query:key", linger=5, **options)
 
-    def call(self, request: str, seconds: float = 0, key: str = KEY) -> asyncio.Task[tuple[int, str, bool]]:
+    def call(
+        self, request: str, seconds: float = 0, key: str = KEY, *headers: str
+    ) -> asyncio.Task[tuple[int, str, bool]]:
         """Gives the status, the body, and whether the response is complete."""
         method, path = request.split()
-        scope = {**scope_of(f"{path}?key={key}&seconds={seconds}"), "method": method, "path": path}
+        scope = {**scope_of(f"{path}?key={key}&seconds={seconds}", *headers), "method": method, "path": path}
         sent: list[Message] = []
         if is_upload := path == "/upload":
             scope["headers"] = [(b"content-length", b"1")]
@@ -342,6 +350,195 @@ async def test_handler_that_outlasts_the_stop_keeps_its_shard_until_the_exit(
         await sleep(30)
         assert endless.done() and "server closed" in worker.events
     assert "shutdown as owner" in worker.events and not wire.acks and not wire.has_left
+
+
+SLOW_CALLS = ["POST /plain", "GET /text/csv"]
+
+
+@pytest.mark.parametrize("is_handed_over", [False, True])
+@pytest.mark.parametrize("call", SLOW_CALLS)
+@virtual
+async def test_stop_under_overlap_keeps_the_lease_until_slow_requests_have_finished(
+    wire: FakeWire, call: str, is_handed_over: bool
+) -> None:
+    wire.response.hand_over_ended = False
+    async with working(wire, listener=(listener := Recorder())) as worker:
+        slow = worker.call(call, 15)
+        signal.raise_signal(signal.SIGTERM)
+        await sleep(0.5)
+        wire.put(owned(8, owner="b"))
+        wire.response.hand_over_ended = is_handed_over
+        await sleep(5)
+        wire.errors["heartbeat"] = "unavailable"
+        await sleep(1)
+        wire.errors.clear()
+
+        assert (await slow)[::2] == (200, True)
+        assert wire.heartbeats[-2].condition == v1.Presence.HANDING_OVER
+        await sleep(1)
+        assert wire.has_left and not wire.has_failed and listener.calls[1:] == ["stop 8 lost"]
+
+
+@pytest.mark.parametrize("hand_off", ["exclusive", "overlap", "last peer"])
+@pytest.mark.parametrize("has_listener", [False, True])
+@pytest.mark.parametrize(("seconds", "stop_within"), [(15, 25), (32, 35)])
+@pytest.mark.parametrize("call", SLOW_CALLS)
+@virtual
+async def test_stop_under_continuous_load_cuts_no_admitted_request_and_leaves(
+    wire: FakeWire, call: str, seconds: int, stop_within: int, has_listener: bool, hand_off: str
+) -> None:
+    async def play_leader() -> None:
+        while wire.heartbeats[-1].condition != v1.Presence.HANDING_OVER:
+            await sleep(0.1)
+        wire.put({"exclusive": outgoing(8), "overlap": owned(8, owner="b"), "last peer": owned(8)}[hand_off])
+        while hand_off == "exclusive" and not wire.acks and not wire.has_left:
+            await sleep(0.1)
+        wire.response.hand_over_ended = True
+
+    wire.response.hand_over_ended = False
+    async with working(wire, listener=Recorder() if has_listener else None, stop_within=stop_within) as worker:
+        leader = asyncio.create_task(play_leader())
+        calls = []
+        for second in range(5 + 2 * stop_within + 3):
+            calls.append(worker.call(call, seconds))
+            await sleep(1)
+            if second == 4:
+                signal.raise_signal(signal.SIGTERM)
+        assert wire.has_left and not wire.has_failed and leader.done()
+
+        # This worker cannot forward, so a request that it has not admitted gets 503.
+        replies = [reply[::2] for reply in await asyncio.gather(*calls)]
+        assert set(replies) == {(200, True), (503, True)}
+        assert replies.count((200, True)) == worker.events.count("saved") >= 5
+
+
+@pytest.mark.parametrize("call", SLOW_CALLS)
+@virtual
+async def test_slow_request_of_a_disabled_shard_finishes_before_the_listeners_stop(wire: FakeWire, call: str) -> None:
+    async with working(wire, listener=(listener := Recorder())) as worker:
+        slow = worker.call(call, 15)
+        wire.put(owned(8, status="DISABLED"))
+        await sleep(14)
+        assert not listener.calls[1:]
+        assert (await slow)[::2] == (200, True)
+        await sleep(0.1)
+        assert listener.calls[1:] == ["stop 8 lost"]
+
+
+@pytest.mark.parametrize(("event", "takes"), [("none", 25), ("enabled", 10), ("lease lost", 10)])
+@virtual
+async def test_endless_response_of_a_disabled_shard_is_cut_sooner_if_the_worker_must_hurry(
+    wire: FakeWire, event: str, takes: int
+) -> None:
+    async with working(wire) as worker:
+        endless = worker.call("GET /text/csv", HANGS)
+        wire.put(owned(8, status="DISABLED"))
+        await sleep(0.2)
+        if event == "enabled":
+            wire.put(owned(8))
+        elif event == "lease lost":
+            wire.errors["heartbeat"] = "unavailable"
+
+        await sleep(takes - 0.5)
+        assert not endless.done()
+        # The handler's background task takes 2 s.
+        await sleep(2.5)
+        assert endless.result() == (200, "first", False)
+        wire.errors.clear()
+
+
+@virtual
+async def test_hung_handler_of_a_disabled_shard_ends_the_peer_only_if_the_shard_returns(wire: FakeWire) -> None:
+    async with working(wire) as worker:
+        hung = worker.call("POST /plain", 82)
+        wire.put(owned(8, status="DISABLED"))
+        await sleep(50)
+        assert not worker.events
+        wire.put(owned(8))
+        await sleep(30)
+        assert "server closed" in worker.events
+        await asyncio.wait([hung])
+        assert isinstance(hung.exception(), ConnectionAbortedError)
+
+
+async def pause_leases(wire: FakeWire, seconds: float) -> None:
+    """Begins epoch 2 with keeping leases, and grants full ones after `seconds`."""
+    wire.response.epoch = 2
+    wire.response.lease.seconds = 0
+    wire.response.keeping_lease.seconds = 10
+    await sleep(seconds)
+    wire.response.lease.seconds = 10
+    wire.response.ClearField("keeping_lease")
+
+
+@pytest.mark.parametrize("call", SLOW_CALLS)
+@virtual
+async def test_end_of_a_pause_of_leases_lets_slow_requests_finish_before_the_listeners_stop(
+    wire: FakeWire, call: str
+) -> None:
+    async with working(wire, listener=(listener := Recorder())) as worker:
+        slow = worker.call(call, 15)
+        await pause_leases(wire, 3)
+        await sleep(11)
+        assert not listener.calls[1:]
+        assert (await slow)[::2] == (200, True)
+        assert (await worker.call("POST /plain"))[1] == "2.1"
+        assert listener.calls[1:] == ["stop 8 token", "start 8 2.1"]
+
+
+@virtual
+async def test_end_of_a_pause_of_leases_stalls_and_cuts_nothing_without_a_listener(wire: FakeWire) -> None:
+    async with working(wire) as worker:
+        calls = [worker.call(call, 40) for call in [*SLOW_CALLS, "GET /text/event-stream"]]
+        await pause_leases(wire, 3)
+        await worker.serve_at_once(35)
+        assert (await worker.call("POST /plain"))[1] == "1.1"
+        assert [reply[::2] for reply in await asyncio.gather(*calls)] == [(200, True)] * 3
+        assert (await worker.call("POST /plain"))[1] == "2.1"
+
+
+@virtual
+async def test_move_after_a_new_epoch_waits_for_the_requests_of_the_old_one(wire: FakeWire) -> None:
+    async with working(wire) as worker:
+        slow = worker.call("POST /plain", 9)
+        await pause_leases(wire, 2)
+        await sleep(2)
+        wire.put(outgoing(8))
+        await slow
+        assert not wire.acks
+        await sleep(0.1)
+        assert wire.acks == STOPPED
+
+
+@pytest.mark.parametrize("seed", range(3))
+@virtual
+async def test_twenty_nested_requests_a_second_cannot_keep_a_shard_from_moving(wire: FakeWire, seed: int) -> None:
+    random = Random(seed)
+    calls = []
+    async with working(wire) as worker:
+        # Each of the drain's two rounds takes at most 3 s, and so do the nested requests that pass in the second.
+        for turn in range(20 * 12):
+            calls.append(worker.call("POST /plain", random.uniform(0.1, 3), KEY, "mesh-nested: 1"))
+            if turn == 20 * 2:
+                wire.put(outgoing(8))
+            await sleep(0.05)
+        assert wire.acks == STOPPED and not any(one.failures for one in wire.heartbeats)
+        await asyncio.gather(*calls)
+
+
+@pytest.mark.parametrize("listener_timeout", [0.2, 30])
+@virtual
+async def test_shutdown_that_is_cancelled_is_reported_before_the_hand_over(
+    wire: FakeWire, listener_timeout: float
+) -> None:
+    async with working(wire, listener_timeout=listener_timeout) as worker:
+        signal.raise_signal(signal.SIGTERM)
+        await sleep(10)
+    if listener_timeout == 30:
+        assert "shutdown as owner" in worker.events and not wire.unsaved
+    else:
+        (((hashes,), detail),) = wire.unsaved
+        assert hashes.contains(KEY) and "listener_timeout" in detail and wire.has_left
 
 
 @virtual

@@ -1,5 +1,6 @@
 """The hop of `meshkit.asgi` between real servers: beside agents, proxies and the last release, and with difficult clients."""
 
+import hmac
 import os
 import re
 import signal
@@ -30,8 +31,11 @@ from test_asgi import (
     start_late_savers,
     start_pair,
 )
+from test_asgi_limits import scope_of, stall
 
 from meshkit import Token, v1
+from meshkit.asgi._hop import HopEnd
+from meshkit.asgi._request import Request
 
 __all__ = ["pair", "shared", "stack"]
 
@@ -58,7 +62,19 @@ def upload(address: str, body: bytes, headers: dict[str, str], source: str = "12
 
 def hop_to(service: Service, peer: str, token: Token) -> dict[str, str]:
     names = {"Mesh-Namespace": f"{service.name};2", "Mesh-Peer": peer, "Mesh-Host": "inner.example"}
-    return {"Mesh-Hop": "2", "Mesh-Route": token.fence(), **names}
+    return {"Mesh-Hop": "2", "Mesh-Route": token.fence(), "Mesh-Proof": proof_for(service, peer), **names}
+
+
+def proof_for(service: Service, peer: str) -> str:
+    key = service.admin.get_forwarding_key(v1.GetForwardingKeyRequest(id=service.name)).key
+    return hmac.digest(key, peer.encode(), "sha256").hex()
+
+
+def headers_seen(address: str, headers: dict[str, str]) -> dict[str, str]:
+    """Returns the last value of each header that the application gets from a client at 127.0.0.2."""
+    with connect(address, "127.0.0.2") as connection:
+        connection.request("GET", "/inspect/a", headers={"Host": "shop.example", **headers})
+        return dict(reply_of(connection).json()["headers"])
 
 
 def test_scheme_host_and_client_survive_forwarding(pair: Pair) -> None:
@@ -80,6 +96,39 @@ def test_client_cannot_choose_its_address(pair: Pair) -> None:
     assert call(pair.owner, "GET /digest/a", *(forged | hop).items()).status == 421
     through_gateway = forged | hop | {"X-Forwarded-For": "192.0.2.7, 192.0.2.8"}
     assert upload(port, b"", through_gateway)["client"][0] == "127.0.0.1"
+
+
+def test_hop_without_a_valid_proof_is_served_but_gains_nothing(pair: Pair) -> None:
+    owner, other = pair.service.owner_and_other()
+    port = pair.service.peers()[owner]
+    forged = {"Mesh-Client": "https 192.0.2.7 1", "X-Forwarded-For": "192.0.2.7", "Mesh-Host": "inner.example"}
+    proven = forged | hop_to(pair.service, owner, Token(0, 0))
+    unproven = {name: value for name, value in proven.items() if name != "Mesh-Proof"}
+    first_form = forged | {"Mesh-Hop": "1", "Mesh-Proof": proven["Mesh-Proof"]}
+    wrong = [proven | {"Mesh-Proof": proof} for proof in ("", "\xe9", proof_for(pair.service, other))]
+
+    for address, headers in [(pair.owner, first_form), *((port, one) for one in (first_form, unproven, *wrong))]:
+        seen = upload(address, b"", headers, "127.0.0.2")
+        assert (seen["url"], seen["client"][0]) == ("http://shop.example/digest/a", "127.0.0.2")
+        assert headers_seen(address, headers)["x-forwarded-for"] == "127.0.0.2"
+
+    # The next peer believes this one, which must therefore not vouch for the client's claims.
+    passed_on = unproven | {"Mesh-Peer": other}
+    seen = upload(pair.service.peers()[other], LARGE, passed_on, "127.0.0.2")
+    assert (seen["url"], seen["client"][0]) == ("http://shop.example/digest/a", "127.0.0.2")
+
+    # A peer of release 0.4.0 sends this.
+    assert headers_seen(port, unproven | {"Host": port})["host"] == "inner.example"
+    believed = headers_seen(port, proven)
+    assert (believed["host"], believed["x-forwarded-for"]) == ("inner.example", "192.0.2.7")
+    assert "mesh-proof" not in believed
+
+
+@pytest.mark.parametrize(("key", "is_believed"), [(None, True), (bytes(32), False)])
+def test_backlog_without_a_proof_counts_only_if_the_mesh_has_no_key(key: bytes | None, is_believed: bool) -> None:
+    request = Request(scope_of("/a", "mesh-hop: 1", "mesh-backlog: 1"), stall)
+    HopEnd("orders", "a", "127.0.0.1:1", key).accept(request, is_at_peer_port=True)
+    assert request.is_backlog == is_believed
 
 
 def test_chunked_get_keeps_its_body(pair: Pair) -> None:
@@ -183,6 +232,27 @@ def test_stop_fails_no_upload_or_preflight(shared: DevMesh, tmp_path: Path, stac
     done.set()
     for finished in loads:
         finished.result()
+
+
+def test_workers_agents_and_proxies_believe_each_others_proofs(
+    shared: DevMesh, tmp_path: Path, stack: ExitStack
+) -> None:
+    service = Service(shared, tmp_path, stack, 1)
+    upstream = free_address()
+    flags = ["--service", service.name, "--upstream", upstream, "--cache", "none"]
+    command = [sys.executable, "-m", "uvicorn", "--no-proxy-headers", "--port", upstream.split(":")[1], "asgi_app:api"]
+    worker = service.start(UVICORN).address()
+    agent = start_mesh(service, PROGRAMS, "agent", *flags, "--", *command)
+    proxy = start_mesh(service, PROGRAMS, "proxy", "--namespace", service.name)
+    wait_for(lambda: len(service.peers()) == 2)
+
+    for peer, endpoint in service.peers().items():
+        if wait_for(lambda: service.shards()[0].owner) != peer:
+            service.admin.move_shard(v1.MoveShardRequest(namespace=service.name, shard=0, to=peer))
+        wait_for(lambda: service.shards()[0].owner == peer)  # noqa: B023 - used at once
+        # A receiver that does not believe the sender would append 127.0.0.1.
+        for entry in (proxy, worker if endpoint == agent else agent):
+            assert headers_seen(entry, {})["x-forwarded-for"] == "127.0.0.2", (entry, peer)
 
 
 @pytest.mark.skipif("released" in os.environ.get("MESHKIT_MISSING", "").split(","), reason="needs released")

@@ -21,7 +21,7 @@ from meshkit.asgi._rules import RequestRules
 
 def scope_of(target: str, *headers: str) -> Scope:
     path, _, query = target.encode().partition(b"?")
-    pairs = [tuple(header.encode().split(b": ")) for header in headers]
+    pairs = [tuple(header.encode().split(b": ", 1)) for header in headers]
     fields = {"raw_path": path, "query_string": query, "headers": pairs}
     return {"type": "http", "method": "POST", "http_version": "1.1", **fields}
 
@@ -33,19 +33,40 @@ async def stall() -> Message:
 REQUESTS = vectors("requests")
 
 
-def find_key(sources: str, scope: Scope) -> bytes | None:
-    return KeySources(sources.split()).find(Request(scope, stall))
+def find_key(sources: str, scope: Scope, body: bytes = b"") -> bytes | None:
+    places = KeySources(sources.split())
+    request = Request(scope, stall)
+    return places.find(request, body if places.needs_body(request) else b"")
 
 
 @pytest.mark.parametrize("case", REQUESTS["cases"], ids=lambda case: case["source"])
 def test_request_has_the_key_of_the_shared_vectors(case: dict[str, Any]) -> None:
     scope = scope_of(case["target"], *map(": ".join, case.get("headers", ())))
+    body = case.get("body", "").encode()
     if case.get("refused"):
         with pytest.raises(HttpError, match="cannot read the key"):
-            find_key(case["source"], scope)
+            find_key(case["source"], scope, body)
     else:
         key = bytes.fromhex(case["hex"]) if "hex" in case else case["key"] and case["key"].encode()
-        assert find_key(case["source"], scope) == key
+        assert find_key(case["source"], scope, body) == key
+
+
+@pytest.mark.parametrize("case", REQUESTS["rules"], ids=lambda case: case["rule"])
+def test_rule_names_the_requests_of_the_shared_vectors(case: dict[str, Any]) -> None:
+    scope = {**scope_of(case["target"], *map(": ".join, case.get("headers", ()))), "method": case["method"]}
+    assert RequestRules([case["rule"]]).match(Request(scope, stall)) == case["matches"]
+
+
+@pytest.mark.parametrize(("source", "target"), [("path:1", "/a#b"), ("query:id", "/?id=a#b"), ("query:id", "/#?id=a")])
+def test_fragment_that_the_server_has_left_in_the_target_is_refused(source: str, target: str) -> None:
+    with pytest.raises(HttpError, match="%23"):
+        find_key(source, scope_of(target))
+
+
+def test_parameter_that_servers_never_reach_must_not_hide_another_key() -> None:
+    assert find_key("query:id path:1", scope_of(f"/b?{'x=1&' * 999}id=a")) == b"a"
+    with pytest.raises(HttpError, match="another key"):
+        find_key("query:id path:1", scope_of(f"/b?{'x=1&' * 1000}id=a"))
 
 
 def test_length_of_a_key_is_limited_after_decoding() -> None:
@@ -75,7 +96,7 @@ def test_first_source_with_a_key_wins_and_a_root_path_does_not_count() -> None:
     ],
 )
 def test_read_rule_matches_the_method_and_whole_path_segments(rules: str, target: str, expected: bool) -> None:
-    assert RequestRules("reads", rules.split()).match(Request(scope_of(target), stall)) == expected
+    assert RequestRules(rules.split()).match(Request(scope_of(target), stall)) == expected
 
 
 async def read_body(scope: Scope, receive: Receive, send: Send) -> None:
@@ -219,7 +240,7 @@ def test_only_requests_without_a_key_bypass_routing(service: str) -> None:
 
 def test_stalled_client_neither_blocks_a_stop_nor_waits_forever(mesh: DevMesh, service: str) -> None:
     async def main() -> None:
-        async with started(owner := wrap(service, drain=0.1, hold=PATIENCE)):
+        async with started(owner := wrap(service, drain=0.1, listener_timeout=2, hold=PATIENCE)):
             assert (await call(owner, scope_of("/a")))["status"] == 200
             async with started(other := wrap(service, idle_timeout=0.1)):
                 assert (await call(other, scope_of("/upload", "content-length: 5")))["status"] == 408

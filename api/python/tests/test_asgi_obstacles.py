@@ -52,13 +52,27 @@ def test_unreachable_owner_is_named_counted_and_logged_once(
             async with started(app := wrap(service, hold=1.2)):
                 for status, text in await asyncio.gather(*(post(app, b"") for _ in range(20))):
                     assert status == 503 and f"cannot connect to {endpoint}" in text.decode()
-                (obstacle,) = (await heartbeats.first(lambda one: one.requests.failed == 20)).obstacles
+                (obstacle,) = (await heartbeats.first(lambda one: one.requests.undelivered == 20)).obstacles
                 assert (obstacle.kind, obstacle.peer) == (v1.Obstacle.UNREACHABLE, owner.id)
 
     with socket.socket() as deaf:
         deaf.bind(("127.0.0.1", 0))
         asyncio.run(main(f"127.0.0.1:{deaf.getsockname()[1]}"))
     assert 1 <= caplog.text.count("responded with 503") <= 3
+
+
+def test_requests_without_a_key_are_counted_apart_and_logged_once(
+    service: str, heartbeats: Heartbeats, caplog: pytest.LogCaptureFixture
+) -> None:
+    async def main() -> None:
+        async with started(app := wrap(service)):
+            for _ in range(20):
+                await call(app, scope_of("/"))
+            counts = (await heartbeats.first(lambda one: one.requests.keyless == 20)).requests
+            assert (counts.ended, counts.failed) == (0, 0)
+
+    asyncio.run(main())
+    assert 1 <= caplog.text.count("it has no key in") <= 3
 
 
 def test_lost_lease_is_named_by_the_owner_and_by_a_forwarding_peer(service: str, heartbeats: Heartbeats) -> None:
@@ -94,7 +108,7 @@ def test_client_that_gives_up_on_a_hung_handler_counts_and_the_handler_blocks_a_
             (peer,) = [peer async for peer in admin.iter_peers() if peer.service == service]
             with pytest.raises(TimeoutError):
                 await client.post(f"http://{peer.endpoints[0]}/secret", data=b"body", timeout=ClientTimeout(1.5))
-            assert (await heartbeats.first(lambda one: one.requests.failed)).requests.ended == 2
+            assert (await heartbeats.first(lambda one: one.requests.abandoned)).requests.ended == 2
             async with started(other := wrap(service)):
                 await call(other, scope_of("/readyz"))
                 (to,) = {one.id async for one in admin.iter_peers() if one.service == service} - {peer.id}

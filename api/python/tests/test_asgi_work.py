@@ -42,7 +42,8 @@ class World:
         return [one for one in self.handlers if first <= one.work.hash <= last]
 
     def is_request(self, one: Handler) -> bool:
-        is_young = self.now < one.began + self.limits.drain
+        is_stopping = self.stopped < math.inf and not one.work.measure
+        is_young = self.now < one.began + (self.limits.stop_within if is_stopping else self.limits.drain)
         return self.now < one.busy_until and (one.kind is Kind.REQUEST or (one.kind is Kind.DOUBTFUL and is_young))
 
     def covering(self, hash: int) -> list[Drain]:
@@ -134,6 +135,8 @@ class World:
         self.seen[one.work.measure.name] += 1
         drains, is_late = self.covering(one.work.hash), self.now >= self.stopped + self.limits.stop_within
         forced = [self.drains[drain] for drain in drains if drain.cause in (Cause.LOSS, Cause.RESTART)]
+        if not forced and self.stopped < math.inf and one.kind in (Kind.REQUEST, Kind.DOUBTFUL):
+            assert self.now >= one.began + self.limits.stop_within, "a stop cut an admitted request"
         if one.work.measure is Measure.CUT:
             assert not self.is_request(one) and self.now >= one.began + 1, "a request was cut"
             rests = [[rest for rest in self.unsettled(at.first, at.last) if not rest.has_returned] for at in drains]
@@ -160,7 +163,7 @@ def test_keys_are_released_only_when_idle_and_never_run_under_two_tokens() -> No
             world.stop()
             world.play(hand_over := world.random.choice([0, 5, 22.5]))
             world.drains[last := world.table.begin_drain(world.now, 0, HASHES, Cause.STOP)] = world.now
-            world.play(world.limits.stop_within - hand_over + world.limits.drain + world.limits.settle + 4)
+            world.play(2 * world.limits.stop_within - hand_over + world.limits.settle + 4)
             assert last.has_ended(), "a stop hangs"
         except AssertionError as error:
             raise AssertionError(f"seed {seed}, at {world.now} s") from error
@@ -188,3 +191,17 @@ def test_nested_request_passes_only_while_a_move_waits_for_requests() -> None:
         table.end(2, work, True)
     assert table.advance(2) == [drain]
     assert not table.admit(2, 1, None, Kind.REQUEST, is_nested=True)
+
+
+def test_nested_request_passes_only_for_an_earlier_request_and_gets_the_whole_drain_time() -> None:
+    table = WorkTable(Limits(10, 0, 25, 60))
+    drain = table.begin_drain(0, 0, 1, Cause.MOVE)
+    outer = table.admit(1, 0, None, Kind.REQUEST)
+    table.advance(1)
+    inner = table.admit(8, 1, None, Kind.REQUEST, is_nested=True)
+    assert outer and inner
+
+    table.end(9, outer, True)
+    assert not table.admit(9, 1, None, Kind.REQUEST, is_nested=True)
+    assert table.advance(18 - TICK) == []
+    assert table.advance(18) == [drain] and drain.phase is Phase.FAILED

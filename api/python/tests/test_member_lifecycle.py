@@ -91,6 +91,26 @@ async def join(listener: object = None, **options: Any) -> aio.Member:
 
 
 @virtual
+async def test_heartbeat_names_the_epoch_of_its_view_and_zero_without_one(wire: FakeWire) -> None:
+    wire.response.epoch = 3
+    wire.put(owned(8))
+    async with await join():
+        await sleep(2)
+        assert (wire.heartbeats[0].seen_epoch, wire.heartbeats[0].seen_revision) == (0, 0)
+        assert (wire.heartbeats[-1].seen_epoch, wire.heartbeats[-1].seen_revision) == (3, 1)
+
+        # The mesh has a new epoch, which the view cannot reach.
+        wire.errors["watch"] = "unavailable"
+        wire.response.epoch = 4
+        await sleep(5)
+        assert all(heartbeat.seen_epoch != 4 for heartbeat in wire.heartbeats)
+
+        wire.errors.clear()
+        await sleep(5)
+        assert (wire.heartbeats[-1].seen_epoch, wire.heartbeats[-1].seen_revision) == (4, 1)
+
+
+@virtual
 async def test_placeable_waits_for_a_lease_for_at_most_ten_seconds(wire: FakeWire) -> None:
     wire.response.lease.seconds = 0
     async with await join() as member:

@@ -45,11 +45,7 @@ async def test_lost_lease_has_a_cause_and_is_repeated_after_its_end(
             wire.errors["heartbeat"] = "unavailable"
             await sleep(69.75)
             wire.errors.clear()
-        seen = wire.heartbeats[-1].seen_revision
-        await sleep(4)
-        wire.put(owned(9))
-        await sleep(5)
-        assert wire.heartbeats[-1].obstacles[-1].seen_revision == seen < wire.heartbeats[-1].seen_revision
+        await sleep(9)
         assert reported(wire) == ("STALLED [] lasted 70, " if cause == "paused" else "") + "NO_LEASE [] lasted 60"
         assert cause in wire.heartbeats[-1].obstacles[-1].detail
         await sleep(5)
@@ -133,25 +129,33 @@ async def test_service_that_hangs_under_patient_clients_has_stalled(wire: FakeWi
 
 
 @virtual
-async def test_only_clients_that_give_up_later_than_a_success_takes_are_an_obstacle(wire: FakeWire) -> None:
+async def test_only_streams_and_broken_uploads_are_left_out_when_their_client_leaves(wire: FakeWire) -> None:
     wire.put(owned(0), owned(1))
     async with await join() as member:
-        polls = begin(member, 1, 20)
+        answer(begin(member, 0, 1), False)
         for _ in range(8):
             for stream in (streams := begin(member, 0, 5)):
                 stream.becomes_stream()
+            uploads = begin(member, 1, 5)
             await sleep(1)
-            for stream in streams:
-                stream.end()
-        answer(polls, False)
-        for patience, expected in [(5, ("", 0)), (9, ("FAILING [] for 18", 4))]:
-            for shard in (0, 1):
-                requests = begin(member, shard, 2)
-                await sleep(patience)
-                for work in requests:
-                    work.end()
+            for upload in uploads:
+                upload.excuse()
+            for work in streams + uploads:
+                work.end()
+        await sleep(2)
+        counts = wire.heartbeats[-1].requests
+        assert (reported(wire), counts.ended, counts.failed) == ("", 1, 0)
+
+
+@virtual
+async def test_clients_that_leave_at_once_are_counted_but_prove_no_outage(wire: FakeWire) -> None:
+    wire.put(owned(0), owned(1))
+    async with await join() as member:
+        for _ in range(8):
+            for work in begin(member, 0, 2) + begin(member, 1, 2):
+                work.abandoned()
             await sleep(1)
-            assert (reported(wire), wire.heartbeats[-1].requests.failed) == expected
+        assert (reported(wire), wire.heartbeats[-1].requests.abandoned) == ("", 32)
 
 
 @virtual
@@ -164,16 +168,16 @@ async def test_peer_that_ends_with_an_error_does_not_leave_cleanly(wire: FakeWir
 
 
 @virtual
-async def test_one_slow_success_does_not_hide_that_two_keys_time_out(wire: FakeWire) -> None:
+async def test_no_slow_success_excuses_a_client_that_gives_up(wire: FakeWire) -> None:
     wire.put(owned(0), owned(1))
     async with await join() as member:
-        slow = begin(member, 0, 1)
-        await sleep(5)
-        answer(slow, False)
         for _ in range(10):
-            requests = begin(member, 0, 1) + begin(member, 1, 1)
+            patient, *impatient = begin(member, 0, 4)
             await sleep(1)
-            for work in requests:
-                work.end()
+            for work in impatient:
+                work.abandoned()
+            await sleep(1)
+            patient.answered(False)
         await sleep(2)
-        assert reported(wire).startswith("FAILING [] for") and wire.heartbeats[-1].requests.failed == 15
+        counts = wire.heartbeats[-1].requests
+        assert (counts.ended, counts.failed, counts.abandoned, counts.server_errors) == (40, 30, 30, 0)

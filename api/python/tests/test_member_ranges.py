@@ -12,6 +12,7 @@ from fake_wire import STOPPING, FakeWire, owned, ranged
 from test_member_lifecycle import HANGS, Recorder, clock, join, listener, virtual, wire  # noqa: F401 - fixtures
 
 from meshkit import HashRange, MeshError, ReadClaim, Shard, Token, aio, key_hash, v1
+from meshkit._keys import covering_ranges
 from meshkit._member.meter import SAMPLES_MAX
 from meshkit._member.ranges import RangeMap
 
@@ -320,3 +321,10 @@ def test_lookup_in_another_thread_never_misses_while_ranges_change() -> None:
         thread.join()
         sys.setswitchinterval(interval)
     assert not misses
+
+
+def test_ranges_are_joined_across_their_smallest_gaps() -> None:
+    ranges = [HashRange(*pair) for pair in [(50, 59), (0, 9), (10, 19), (25, 29)]]
+    assert covering_ranges(ranges, 256) == [(0, 19), (25, 29), (50, 59)]
+    assert covering_ranges(ranges, 2) == [(0, 29), (50, 59)]
+    assert covering_ranges(ranges, 1) == [(0, 59)]

@@ -130,6 +130,27 @@ def test_sentinel_reports_most_of_a_service_killed_at_once(service: Service, sen
     assert "its process has exited" not in service.history("c")
 
 
+def test_python_without_optional_attributes_keeps_an_exit_proof_and_the_boot_clock(service: Service) -> None:
+    """conda's Python is built for old versions of glibc, and so has no `os.memfd_create`."""
+    program = f"""
+import os, time
+vars(os).pop("memfd_create", None)
+vars(time).pop("CLOCK_BOOTTIME", None)
+from meshkit._clock import LEASE_CLOCK
+print(LEASE_CLOCK is time.monotonic, flush=True)
+{MEMBER}"""
+    service.create(1)
+    options = json.dumps({"name": service.peer("a")})
+    process = service.spawn(sys.executable, "-c", program, service.name, "127.0.0.1:1", options)
+    service.wait_for_owners("a")
+    assert process.stdout and process.stdout.readline() == "False\n"
+    assert list(service.folder.glob("*.proof"))
+
+    wait_for((service.folder / "sentinel.log").exists)
+    process.kill()
+    wait_for(lambda: "its process has exited" in service.history("a"))
+
+
 @pytest.mark.parametrize("has_sentinel", [True, False])
 def test_successor_keeps_the_shards_under_higher_tokens(service: Service, has_sentinel: bool) -> None:
     if not has_sentinel:
@@ -192,14 +213,21 @@ def test_shard_that_crashes_its_owners_waits_and_is_named(service: Service) -> N
 def test_slow_start_ends_no_peer_and_its_shard_is_served_in_the_end(service: Service) -> None:
     service.create(9)
     is_loaded = threading.Event()
-    service.stack.callback(is_loaded.set)
+    is_loaded.set()
     listener = SimpleNamespace(start=lambda shard: int(shard) != 0 or is_loaded.wait())
     members = [service.join(host, listener, listener_timeout=5) for host in "abc"]
 
     def served() -> list[int]:
         return sorted(int(shard) for member in members for shard in member.shards)
 
+    # The slow start begins only after the peers have their shares, because a move during it would end its peer.
+    wait_for(lambda: all(len(member.shards) == 3 for member in members))
+    service.mesh.cli("shards", "disable", f"{service.name}/0", "--yes")
     wait_for(lambda: served() == list(range(1, 9)))
+
+    is_loaded.clear()
+    service.stack.callback(is_loaded.set)
+    service.mesh.cli("shards", "enable", f"{service.name}/0", "--yes")
     service.wait_for_finding("SHARDS_FAILING", f"{service.name}/0")
     is_loaded.set()
     wait_for(lambda: served() == list(range(9)))
@@ -324,7 +352,7 @@ def test_copies_spread_again_after_a_zone_returns(service: Service) -> None:
     service.wait_for_owners(*processes)
     processes["b1"].kill()
     service.wait_for_owners("a1", "a2")
-    service.wait_for_finding("ZONES_CROWDED", "two holders in one zone")
+    service.wait_for_finding("ZONES_CROWDED", "two peers in one zone")
     service.start("b2", zone="b")
     wait_for(lambda: count_spread() == 12)
 

@@ -5,6 +5,7 @@ import json
 import os
 import subprocess
 import sys
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -60,6 +61,9 @@ def breaks(old: dict[str, Any], new: dict[str, Any] | None) -> bool:
     before, after = old.get("parameters", []), new.get("parameters", [])
     if "parameters" not in old:
         return False
+    # A required parameter may become optional.
+    required = {found["name"] for found in before if found["default"] is None}
+    after = [{**found, "default": None} if found["name"] in required else found for found in after]
     positional = [found for found in before if found["kind"].startswith("POSITIONAL")]
     added = [found for found in after if found not in before]
     return (
@@ -84,6 +88,7 @@ def test_breaking_signatures_are_noticed() -> None:
 
     old = function(("key", None))
     assert not breaks(old, function(("key", None), ("timeout", "1")))
+    assert not breaks(old, function(("key", "None"))) and breaks(function(("key", "None")), old)
     for new in (None, function(), function(("name", None)), function(("key", None), ("timeout", None))):
         assert breaks(old, new)
     assert breaks(old, {**old, "is_async": True})
@@ -123,6 +128,37 @@ def test_released_member_serves_and_trades_a_shard_with_todays(released: Path, t
                 assert old.wait(PATIENCE) == 0
             finally:
                 old.kill()
+
+
+@pytest.mark.parametrize("files", [FIXTURES / VERSIONS[-1]], ids=VERSIONS[-1:], scope="module")
+@pytest.mark.parametrize("old_part", ["member", "sentinel"])
+def test_exit_proof_works_between_the_release_and_today(
+    released: Path, mesh: DevMesh, tmp_path: Path, old_part: str
+) -> None:
+    name = f"old-{old_part}"
+    mesh.cli("namespaces", "create", name, "--service", name, "--shards", "1", "--wait")
+    join = f"import meshkit, sys; member = meshkit.Member.join({name!r}, 'a:1', name={name!r}); sys.stdin.read()"
+
+    with ExitStack() as stack:
+
+        def start(part: str, *arguments: str) -> "subprocess.Popen[bytes]":
+            env = {**os.environ, "MESH_CONTEXT": str(mesh.context), "MESH_RUN_DIR": str(tmp_path)}
+            if part == old_part:
+                env["PYTHONPATH"] = str(released)
+            process = subprocess.Popen([sys.executable, *arguments], stdin=subprocess.PIPE, env=env)
+            stack.enter_context(process)
+            stack.callback(process.kill)
+            return process
+
+        start("sentinel", "-m", "meshkit.sentinel")
+        wait_for((tmp_path / "sentinel.lock").exists)
+        member = start("member", "-c", join)
+        wait_for(lambda: list(tmp_path.glob("*.proof")))
+        member.kill()
+        wait_for(lambda: "has exited" in mesh.cli("audit", "list", "--target", f"peer/{name}", "-o", "json"))
+
+    # The member has started no sentinel of its own.
+    assert not (tmp_path / "sentinel.log").exists()
 
 
 def test_router_starts_from_the_released_cache_file(files: Path, tmp_path: Path) -> None:

@@ -14,7 +14,7 @@ use proto::v1::{
 };
 use statemachine::{
     Unit,
-    record::{Config, definition},
+    record::{Config, TicketRule, definition},
 };
 
 /// The highest field number of each message in its first release. An archive may lack higher fields and unlisted
@@ -184,8 +184,8 @@ fn stored_settings(items: &[v1::Setting]) -> Vec<v1::Setting> {
             v1::Setting {
                 name: known.map_or(item.name.as_str(), |known| known.stored_name()).to_owned(),
                 value: item.value,
-                // The witness setting has no numeric value, so its text (the address) is compared.
-                text: if item.name == Config::WITNESS {
+                // These settings have no numeric value, so their text is compared.
+                text: if [Config::WITNESS, TicketRule::ACTIONS, TicketRule::PATTERN].contains(&item.name.as_str()) {
                     item.text.clone()
                 } else {
                     String::new()

@@ -54,6 +54,11 @@ impl AttemptError {
         matches!(self, Self::RequestFailed { error, .. } if matches!(error.code(), "unauthenticated" | "credential_expired"))
     }
 
+    /// Returns true if the node accepted the credential, but not for this request.
+    pub(super) fn is_missing_scope(&self) -> bool {
+        matches!(self, Self::RequestFailed { error, .. } if error.code() == "scope_missing")
+    }
+
     /// A request that was sent, and whose response is missing or cannot be trusted.
     pub(super) fn unconfirmed(detail: String) -> Self {
         let error = Error::local("unavailable", Code::Unavailable, detail, "").into_retryable();
@@ -76,8 +81,9 @@ pub(super) async fn send(
 ) -> Result<Answer<Bytes>, AttemptError> {
     let connection = shared.connect(endpoint, deadline).await?;
     let sent = SendMark::now(&connection);
-    let is_heartbeat = shared.role == Some(Role::Peer) && rpc.path == HEARTBEAT_PATH;
-    let open = is_heartbeat.then(|| shared.heartbeats.lock().open.take()).flatten();
+    // A follower forwards only single calls.
+    let may_stream = shared.role == Some(Role::Peer) && rpc.path == HEARTBEAT_PATH && !rpc.is_forwarded;
+    let open = may_stream.then(|| shared.heartbeats.lock().open.take()).flatten();
     if let Some(mut open) = open.filter(|open| open.connection == connection.id()) {
         let Ok(response) = tokio::time::timeout_at(deadline, open.exchange(request)).await else {
             if statemachine_rules::is_planted("reused-stream") {
@@ -91,7 +97,7 @@ pub(super) async fn send(
             return Ok(response);
         }
     }
-    let is_offered = is_heartbeat && shared.heartbeats.lock().take_offer(&connection);
+    let is_offered = may_stream && shared.heartbeats.lock().take_offer(&connection);
     let mut request = build_request(shared, renewal, rpc, request, options, connection.downgrade, deadline)?;
     let version = add_routing_headers(shared, endpoint, rpc, &mut request);
     let mut grpc =
@@ -329,6 +335,9 @@ fn build_request(
     let consistency = options.consistency.unwrap_or(shared.consistency);
     if consistency != Consistency::Default && !rpc.mutation {
         metadata.insert("mesh-consistency", MetadataValue::from_static(consistency.as_str()));
+    }
+    if rpc.is_forwarded {
+        metadata.insert("mesh-route", MetadataValue::from_static("forward"));
     }
     if options.dry_run {
         metadata.insert("mesh-dry-run", MetadataValue::from_static("true"));

@@ -210,6 +210,7 @@ impl Builder {
                 pool,
                 lasting_pool,
                 role: None,
+                link: Arc::default(),
                 pulse: Arc::default(),
                 heartbeats: Arc::default(),
                 last_stream: Arc::default(),

@@ -160,7 +160,7 @@ impl<'a> Call<'a> {
             self.shared,
             &mut self.renewal,
             endpoint,
-            self.rpc,
+            self.target.rpc_at(endpoint),
             (&self.bytes, self.key.as_str()),
             &self.options,
             deadline,

@@ -100,13 +100,16 @@ pub(super) async fn ping(shared: &Shared, endpoint: &Endpoint) -> std::result::R
         result = Box::pin(send::<CanI>(&as_context, endpoint, request)).await;
     }
     match result {
-        Ok(_) => Ok(()),
+        Ok(_) => {}
         Err(AttemptError::RequestFailed {
             error,
             no_response: false,
-        }) if error.status() != tonic::Code::Unauthenticated => Ok(()),
-        Err(failed) => Err(failed),
+        }) if error.status() != tonic::Code::Unauthenticated => {}
+        Err(failed) => return Err(failed),
     }
+
+    shared.directory.silences().end(endpoint);
+    Ok(())
 }
 
 /// Queries all known endpoints concurrently, until one is in `cluster` or returns its endpoints.

@@ -1,4 +1,5 @@
-//! Lets a call try again with a newer token or certificate after a node has refused its credential.
+//! Lets a call try again after a node has refused its credential: with a newer token or certificate, or, in a router,
+//! with the secret of its peer.
 
 use super::{Shared, attempt::AttemptError};
 use crate::{Endpoint, credentials::Header};
@@ -12,6 +13,10 @@ pub(super) struct Renewal {
     /// The context's token in the current attempt.
     sent: Option<Header>,
     token_changes: u8,
+    /// True if the current attempt carries the secret of a router's peer.
+    sends_secret: bool,
+    /// True once a node has refused that secret.
+    is_secret_refused: bool,
     /// The endpoints whose connections were replaced.
     reconnected: Vec<Endpoint>,
 }
@@ -19,9 +24,17 @@ pub(super) struct Renewal {
 impl Renewal {
     /// Returns the `authorization` header of the next attempt.
     pub(super) fn authorization(&mut self, shared: &Shared) -> Option<Header> {
-        if shared.token.is_some() {
-            return shared.token.clone();
+        let secret = if self.is_secret_refused {
+            None
+        } else {
+            shared.peer_secret()
+        };
+        self.sends_secret = secret.is_some();
+        if let Some(token) = secret.or_else(|| shared.token.clone()) {
+            self.sent = None;
+            return Some(token);
         }
+
         self.sent = shared.credentials.authorization();
         self.sent.clone()
     }
@@ -35,9 +48,19 @@ impl Renewal {
 
     /// Returns true if the credential was refused, and another attempt at `endpoint` would present a different one.
     pub(super) fn should_retry(&mut self, shared: &Shared, endpoint: &Endpoint, failure: &AttemptError) -> bool {
-        if !failure.is_refused_credential() {
-            return false;
+        let is_refused = failure.is_refused_credential();
+        if self.sends_secret && (is_refused || failure.is_missing_scope()) {
+            shared.on_peer_secret_refused(failure.is_missing_scope());
+            self.is_secret_refused = true;
+            self.sends_secret = false;
+            return true;
         }
+
+        is_refused && (self.renew(shared, endpoint) || !self.is_secret_refused && shared.turn_to_peer_secret())
+    }
+
+    /// Returns true if the context has a token or a certificate that this call has not presented at `endpoint`.
+    fn renew(&mut self, shared: &Shared, endpoint: &Endpoint) -> bool {
         let has_token = self
             .sent
             .as_ref()

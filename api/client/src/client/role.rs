@@ -5,9 +5,10 @@ use std::{sync::Arc, time::Duration};
 use parking_lot::MutexGuard;
 use prost::Message as _;
 use proto::{names, v1::NodeEndpoints};
+use tokio::time::Instant;
 use tonic::metadata::MetadataMap;
 
-use super::{Client, Shared, probe, pulse::Pulse};
+use super::{Client, Shared, companions::Link, probe, pulse::Pulse};
 use crate::{
     Consistency, Endpoint,
     rng::{jitter, up_to},
@@ -23,12 +24,17 @@ const DOUBLINGS_MAX: u32 = 3;
 const POSTPONED_SPREADS: u32 = 3;
 /// A router waits longer for a node by this many times the spread.
 const QUEUE_SPREADS: u32 = 4;
+/// A router needs a handshake for a new watch, and has no lease that could end. So it waits this many times the spread.
+const REOPEN_SPREADS: u32 = 2;
+/// The interval between probes of a leader that this client reaches only through a follower, without the spread.
+const SILENT_LEADER_PROBE_EVERY: Duration = Duration::from_secs(2);
 
 impl Client {
     /// Returns a client for one peer or router. It prefers HTTP/2, whose idle connections need no pings.
     pub(crate) fn with_role(&self, role: Role) -> Self {
         let shared = Shared {
             role: Some(role),
+            link: Link::to(self.companions()),
             pool: Arc::clone(&self.shared.lasting_pool),
             pulse: Arc::default(),
             heartbeats: Arc::default(),
@@ -64,9 +70,21 @@ impl Client {
 
     /// Returns a random delay before a watch is opened again. It is at most `base` in a small mesh.
     pub(crate) fn reopen_delay(&self, base: Duration) -> Duration {
-        // A router needs a handshake too, and has no lease that could end meanwhile.
-        let spread = self.shared.spread() * if self.shared.role == Some(Role::Router) { 2 } else { 1 };
+        let is_router = self.shared.role == Some(Role::Router);
+        let spread = self.shared.spread() * if is_router { REOPEN_SPREADS } else { 1 };
         jitter(&*self.shared.entropy, base) + up_to(&*self.shared.entropy, spread)
+    }
+
+    /// Returns the time for which a router may wait for its turn after its node has failed. It is zero in a small mesh.
+    pub(crate) fn resume_time(&self) -> Duration {
+        self.shared.spread() * REOPEN_SPREADS + self.shared.queue_time()
+    }
+
+    /// Records that a watch has seen the mesh change. The change may have been one of its nodes.
+    pub(crate) fn on_new_revision(&self) {
+        if self.shared.choosing_role().is_some() && !self.shared.is_strained() {
+            self.shared.directory.table().nodes.recheck(&*self.shared.entropy);
+        }
     }
 
     /// Returns the node to which the watch at `current` should move, and starts the probes that are due.
@@ -90,8 +108,32 @@ impl Client {
 impl Shared {
     /// Returns the role, unless the caller has bound the client's watches to other nodes than the active cluster's.
     fn choosing_role(&self) -> Option<Role> {
-        self.role
-            .filter(|_| self.pinned.is_none() && self.consistency != Consistency::Local)
+        if self.is_bound() { None } else { self.role }
+    }
+
+    fn is_bound(&self) -> bool {
+        self.pinned.is_some() || self.consistency == Consistency::Local
+    }
+
+    /// Appends the nodes of the active cluster that this process has learnt of. The configured ones may all be gone.
+    pub(super) fn append_learnt_nodes(&self, endpoints: &mut Vec<Endpoint>) {
+        if self.is_bound() {
+            return;
+        }
+
+        // A peer probes every voter, and a heartbeat has no time for an address that has never responded.
+        let only_reached = self.role == Some(Role::Peer);
+        let mut learnt = match self.directory.table().active_nodes() {
+            Some(nodes) => nodes.voters(only_reached),
+            None => Vec::new(),
+        };
+        learnt.extend(self.companions().leader.lock().clone());
+
+        for endpoint in learnt {
+            if !endpoints.contains(&endpoint) {
+                endpoints.push(endpoint);
+            }
+        }
     }
 
     /// Returns the time over which this client spreads a retry. It is zero in a small mesh, and without a role.
@@ -148,6 +190,30 @@ impl Shared {
         })
     }
 
+    /// Returns the time at which a node stopped responding. A client without a role treats no node as silent.
+    pub(super) fn silent_since(&self, endpoint: &Endpoint) -> Option<Instant> {
+        self.role?;
+        self.directory.silences().since(endpoint)
+    }
+
+    /// Probes a silent leader in the background, if that is due. Its response ends the detour through a follower.
+    pub(super) fn probe_silent_leader(&self, leader: &Endpoint) {
+        let interval = SILENT_LEADER_PROBE_EVERY + self.spread_within(None);
+        if self.directory.silences().begin_probe(leader, interval) {
+            self.spawn_probe(leader.clone());
+        }
+    }
+
+    fn spawn_probe(&self, endpoint: Endpoint) {
+        // A node closes a connection that carries no request, so a probe that gives up wastes its handshake.
+        let shared = Self {
+            connect_timeout: self.connect_timeout + self.spread_within(None) * 2,
+            ..self.clone()
+        };
+        // The probe's timeouts end this task.
+        tokio::spawn(async move { probe::ping(&shared, &endpoint).await.is_ok() });
+    }
+
     /// Keeps watches away from a node until a probe reaches it again.
     pub(super) fn mark_down(&self, endpoint: &Endpoint) {
         if self.role.is_some() {
@@ -188,12 +254,6 @@ pub(super) fn start_probes(shared: &Arc<Shared>, current: Option<&Endpoint>) {
         .map(|nodes| nodes.begin_probes(role, current, is_connected, &*shared.entropy));
     drop(table);
     for endpoint in due.unwrap_or_default() {
-        // A node closes a connection that carries no request, so a probe that gives up wastes its handshake.
-        let shared = Shared {
-            connect_timeout: shared.connect_timeout + shared.spread_within(None) * 2,
-            ..Shared::clone(shared)
-        };
-        // The probe's timeouts end this task.
-        tokio::spawn(async move { probe::ping(&shared, &endpoint).await.is_ok() });
+        shared.spawn_probe(endpoint);
     }
 }

@@ -1,4 +1,6 @@
 //! Keeps a call aimed at the right cluster while the routing table changes. [`Route`] picks the node within it.
+//!
+//! A peer or router that cannot reach the leader takes a detour through a follower: see [`Target::follow_redirect`].
 
 use std::{future::pending, sync::Arc, time::Duration};
 
@@ -22,15 +24,20 @@ use crate::{
 
 /// Other clusters are probed once a request has been unanswered for this long.
 const PROBE_AFTER: Duration = Duration::from_millis(400);
+/// Two watches that fail within this time show that the configured endpoints do not help.
+const REPEATED_WITHIN: Duration = Duration::from_secs(10);
 
 /// The endpoints that responded last, at which the next calls start.
 #[derive(Clone, Default)]
 pub(super) struct RecentEndpoints {
+    /// The leader, or the follower that forwarded to it.
     leader: Option<Endpoint>,
     /// For reads of the active cluster, if the mesh has several.
     active: Option<Endpoint>,
     /// For all other reads.
     other: Option<Endpoint>,
+    /// The last time at which an endpoint was avoided.
+    avoided_at: Option<Instant>,
 }
 
 /// The destination of one call.
@@ -49,8 +56,8 @@ pub(super) struct Target<'a> {
     has_changed_mesh: bool,
     /// True if the route begins with the nodes that the client's role prefers.
     has_preferred: bool,
-    /// The endpoints that did not respond to this call.
-    silent: Vec<Endpoint>,
+    /// The follower that shall forward the next attempt.
+    detour: Option<Endpoint>,
     pub(super) route: Route,
 }
 
@@ -87,7 +94,7 @@ impl<'a> Target<'a> {
             is_redirected: false,
             has_changed_mesh: false,
             has_preferred: false,
-            silent: Vec::new(),
+            detour: None,
             route: Route::new(&[], if options.once { 1 } else { ROUNDS_MAX }),
         };
         target.refresh();
@@ -101,13 +108,21 @@ impl<'a> Target<'a> {
             Scope::Any | Scope::Home { .. } | Scope::Cluster(_) | Scope::Endpoint(_) => (Vec::new(), false),
         };
         self.has_preferred = !endpoints.is_empty();
-        let table = self.shared.directory.table();
         if !is_enough {
-            let mut others = self.scope.endpoints(&table);
+            let mut others = self.scope.endpoints(&self.shared.directory.table());
+            if self.scope == Scope::Active {
+                self.shared.append_learnt_nodes(&mut others);
+            }
             others.retain(|other| !endpoints.contains(other));
             endpoints.append(&mut others);
         }
+        if self.scope == Scope::Active {
+            // Silent nodes come last, and the one that failed most recently comes last of all.
+            endpoints.sort_by_cached_key(|endpoint| self.shared.silent_since(endpoint));
+        }
         self.route.set_endpoints(endpoints);
+
+        let table = self.shared.directory.table();
         let has_moved = self.scope == Scope::Active && table.active() != self.active.as_deref();
         if has_moved {
             self.active = table.active().map(str::to_owned);
@@ -137,6 +152,14 @@ impl<'a> Target<'a> {
             .filter(|reader| !self.has_preferred && endpoints.contains(reader));
         let start = leader.or(reader).or(endpoints.first());
         start.cloned().ok_or_else(crate::context::no_endpoints)
+    }
+
+    /// Returns the method as the next attempt sends it to `endpoint`.
+    pub(super) fn rpc_at(&self, endpoint: &Endpoint) -> Rpc {
+        Rpc {
+            is_forwarded: self.detour.as_ref() == Some(endpoint),
+            ..self.rpc
+        }
     }
 
     /// Runs one request to `endpoint`, and abandons it if a better endpoint is found while it hangs.
@@ -206,6 +229,7 @@ impl<'a> Target<'a> {
 
     /// Records a response, or rejects it if a superseded cluster or another mesh gave it.
     pub(super) fn check_responder(&self, endpoint: &Endpoint, meta: &Meta) -> std::result::Result<(), AttemptError> {
+        self.shared.directory.silences().end(endpoint);
         if self.scope == Scope::Active {
             let directory = &self.shared.directory;
             directory.update(|table| table.forget_if_replaced(endpoint));
@@ -227,6 +251,9 @@ impl<'a> Target<'a> {
         if let Some(age) = meta.staleness {
             *self.shared.staleness.lock() = Some((meta.cluster.clone().unwrap_or_else(|| meta.endpoint.clone()), age));
         }
+        if self.rpc.needs_leader && self.shared.role == Some(Role::Peer) {
+            *self.shared.companions().leader.lock() = Some(endpoint.clone());
+        }
         let mut recent = self.shared.recent.lock();
         if self.rpc.needs_leader {
             recent.leader = Some(endpoint.clone());
@@ -247,7 +274,7 @@ impl<'a> Target<'a> {
     pub(super) fn on_connect_error(&mut self, endpoint: &Endpoint, error: ConnectError) -> NextStep {
         self.is_redirected = false;
         self.forget_leader(endpoint);
-        self.record_silence(endpoint);
+        self.record_failure(endpoint, true);
         if let Some(next) = self.follow_failover(endpoint) {
             return next;
         }
@@ -261,19 +288,26 @@ impl<'a> Target<'a> {
         let next = self
             .route
             .on_connect_error(endpoint, error, self.shared.entropy.as_ref());
-        self.spread(next, |_, delay| is_timeout || !delay.is_zero())
+        self.spread(next, is_timeout)
     }
 
-    fn record_silence(&mut self, endpoint: &Endpoint) {
-        if !self.silent.contains(endpoint) {
-            self.silent.push(endpoint.clone());
+    /// Ends the detour of a failed attempt, and records if the node has responded.
+    fn record_failure(&mut self, endpoint: &Endpoint, no_response: bool) {
+        // A follower that forwards a request waits for the leader, so a missing response says nothing about the follower.
+        let was_forwarded = self.detour.take().is_some();
+        if !no_response {
+            self.shared.directory.silences().end(endpoint);
+        } else if !was_forwarded {
+            self.shared.directory.silences().begin(endpoint);
         }
     }
 
-    /// Adds the client's spread to a retry that `waits`, so that the retries of a large mesh do not delay its election.
-    fn spread(&self, next: NextStep, waits: impl Fn(&Endpoint, Duration) -> bool) -> NextStep {
+    /// Adds the client's spread to a retry, so that the retries of a large mesh do not delay its election.
+    ///
+    /// A retry without a delay stays immediate, unless `must_wait`.
+    fn spread(&self, next: NextStep, must_wait: bool) -> NextStep {
         match next {
-            NextStep::Retry { endpoint, delay } if waits(&endpoint, delay) => NextStep::Retry {
+            NextStep::Retry { endpoint, delay } if must_wait || !delay.is_zero() => NextStep::Retry {
                 endpoint,
                 delay: delay + jitter(self.shared.entropy.as_ref(), self.shared.spread()),
             },
@@ -281,23 +315,36 @@ impl<'a> Target<'a> {
         }
     }
 
-    /// Asks another node once before it follows a redirect to a leader whose connection has failed. After the spread, that
-    /// node may be restarting, and a handshake with it would take seconds.
-    fn skip_failed_leader(&mut self, from: &Endpoint, next: &mut NextStep) {
-        let NextStep::Retry { endpoint: to, .. } = next else {
-            return;
+    /// Returns the step after a redirect: to the leader, or back to `follower` if the leader is silent.
+    ///
+    /// The follower then forwards that one attempt. The next call gets a new redirect, so the client is back on the
+    /// direct path as soon as a probe has reached the leader, or another node has been elected.
+    fn follow_redirect(&mut self, follower: &Endpoint, mut next: NextStep) -> NextStep {
+        let NextStep::Retry { endpoint: to, .. } = &mut next else {
+            return next;
         };
-        if self.silent.contains(to) && !self.shared.spread().is_zero() && !self.shared.pool.is_connected(to) {
-            self.silent.retain(|silent| silent != to);
-            let others = self.route.endpoints().iter().filter(|other| *other != from);
-            let mut connected = others.filter(|other| self.shared.pool.is_connected(other));
-            *to = connected.next().unwrap_or(from).clone();
+        let Some(silent_since) = self.shared.silent_since(to) else {
+            return self.spread(next, false);
+        };
+
+        // Followers name a dead leader until they have elected another. A large mesh waits for that, because thousands
+        // of forwarded calls would burden the new leader.
+        let awaits_election = silent_since.elapsed() < self.shared.spread();
+        if !awaits_election {
+            self.shared.probe_silent_leader(to);
+            self.detour = Some(follower.clone());
+            to.clone_from(follower);
+        } else if !self.shared.pool.is_connected(to) {
+            // The leader may be restarting, and a handshake with it would take seconds.
+            to.clone_from(follower);
         }
+        self.spread(next, awaits_election)
     }
 
     /// Returns the next step after an error response, or after no usable response.
     pub(super) fn on_request_error(&mut self, endpoint: &Endpoint, error: &Error, no_response: bool) -> NextStep {
         self.forget_leader(endpoint);
+        self.record_failure(endpoint, no_response);
         if error.is_from_other_mesh() && self.follow_replacement(endpoint) {
             return retry_now(endpoint.clone());
         }
@@ -312,14 +359,12 @@ impl<'a> Target<'a> {
             // The limits on watches and snapshots apply to each node.
             *to = self.route.next_endpoint(endpoint);
         }
-        if no_response {
-            self.record_silence(endpoint);
-        } else {
-            // Followers name a dead leader until they have elected another.
-            next = self.spread(next, |to, delay| !delay.is_zero() || self.silent.contains(to));
-            self.skip_failed_leader(endpoint, &mut next);
-        }
         self.is_redirected = error.code() == "not_leader" && error.leader().is_some();
+        if self.is_redirected {
+            next = self.follow_redirect(endpoint, next);
+        } else if !no_response {
+            next = self.spread(next, false);
+        }
         let is_not_active = error.code() == "not_active";
         if next == NextStep::Stop || is_not_active && self.is_final_not_active(endpoint, error) {
             return NextStep::Stop;
@@ -397,8 +442,15 @@ fn retry_now(endpoint: Endpoint) -> NextStep {
 /// Makes the next read start at the endpoint after this one.
 pub(super) fn avoid(shared: &Shared, endpoint: &Endpoint) {
     shared.mark_down(endpoint);
+    let avoided_at = shared.recent.lock().avoided_at.replace(Instant::now());
+    let is_repeated = avoided_at.is_some_and(|at| at.elapsed() < REPEATED_WITHIN);
+
     let after = |scope: Scope| {
-        let endpoints = scope.endpoints(&shared.directory.table());
+        let mut endpoints = scope.endpoints(&shared.directory.table());
+        // A load balancer gets a second try, because the nodes' own addresses may be out of this client's reach.
+        if is_repeated || !endpoints.contains(endpoint) {
+            shared.append_learnt_nodes(&mut endpoints);
+        }
         let index = endpoints.iter().position(|known| known == endpoint)?;
         endpoints.get((index + 1) % endpoints.len()).cloned()
     };

@@ -1,10 +1,14 @@
-//! One proof file. Its JSON is written once, by one process, and its name is never used again.
+//! One proof file. Only one process writes its JSON, and its name is never used again.
+//!
+//! The list of endpoints comes first, and spaces pad it to a fixed size. So the process can replace the list with one
+//! write, which moves neither the lock nor the agent's marks after the JSON. A reader waits for the lock, and therefore
+//! never sees that write in progress.
 
 use std::{
     fs::{self, File, OpenOptions},
     io::{self, Read as _, Write as _},
     mem::ManuallyDrop,
-    os::unix::fs::MetadataExt as _,
+    os::unix::fs::{FileExt as _, MetadataExt as _},
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -15,16 +19,20 @@ use serde::{Deserialize, Serialize};
 use statemachine_rules::is_planted;
 
 use super::folder;
-use crate::{CallOptions, Client, Result, methods};
+use crate::{CallOptions, Client, Result, methods, routing::Role};
 
 const VERSION: u32 = 1;
 const BYTES_MAX: u64 = 64 * 1024;
+/// The size of the file's head, which has the endpoints. It is one page, so a kill cannot cut its write short.
+const HEAD_BYTES: usize = 4096;
 
 /// The data that a crash report needs.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct Identity {
     pub peer: String,
     pub secret: String,
+    /// Written by [`head`].
+    #[serde(skip_serializing)]
     pub endpoints: Vec<String>,
     pub ca: Option<PathBuf>,
     pub restart_wait_ms: u64,
@@ -32,7 +40,13 @@ pub(super) struct Identity {
 
 impl Identity {
     /// Reports the process's crash through a client of its mesh.
-    pub async fn report_crash(&self, client: &Client, keep_for_min: Duration, timeout: Duration) -> Result<()> {
+    pub async fn report_crash(
+        &self,
+        client: &Client,
+        keep_for_min: Duration,
+        timeout: Duration,
+        reason: Option<&str>,
+    ) -> Result<()> {
         let request = LeavePeerRequest {
             id: self.peer.clone(),
             crashed: true,
@@ -40,7 +54,7 @@ impl Identity {
                 .max(keep_for_min)
                 .try_into()
                 .ok(),
-            reason: "its process has exited".to_owned(),
+            reason: reason.unwrap_or("its process has exited").to_owned(),
             ..LeavePeerRequest::default()
         };
         let options = CallOptions {
@@ -48,7 +62,7 @@ impl Identity {
             attempt_timeout: Some(Duration::from_secs(1)),
             ..CallOptions::default()
         };
-        let client = client.with_token(&self.secret.as_str().into())?;
+        let client = client.with_role(Role::Peer).with_token(&self.secret.as_str().into())?;
         match client.call::<methods::LeavePeer>(request, options).await {
             // An invalid secret means that the peer has ended already.
             Err(error) if !matches!(error.code(), "unauthenticated" | "not_found") => Err(error),
@@ -86,6 +100,18 @@ impl LockId {
     }
 }
 
+/// Returns the first [`HEAD_BYTES`] of a file: the opening brace, and as many of the endpoints as fit.
+fn head(mut endpoints: &[String]) -> io::Result<Vec<u8>> {
+    loop {
+        let mut head = format!(r#"{{"endpoints":{},"#, serde_json::to_string(endpoints)?).into_bytes();
+        if head.len() <= HEAD_BYTES {
+            head.resize(HEAD_BYTES, b' ');
+            return Ok(head);
+        }
+        endpoints = &endpoints[..endpoints.len() - 1];
+    }
+}
+
 /// A proof file that this process has locked. Dropping it keeps the lock until the process exits.
 pub(super) struct LockedProof {
     path: PathBuf,
@@ -101,14 +127,28 @@ impl LockedProof {
         let mut file = folder::open(&draft, OpenOptions::new().create_new(true))?;
         let write = |file: &mut File| {
             file.try_lock()?;
-            let (lock, identity) = (LockId::of(file)?, identity.clone());
-            file.write_all(&serde_json::to_vec(&Content { lock, identity })?)?;
+            let content = serde_json::to_vec(&Content {
+                lock: LockId::of(file)?,
+                identity: identity.clone(),
+            })?;
+            // The head has the opening brace already.
+            file.write_all(&[&head(&identity.endpoints)?, &content[1..]].concat())?;
             let mapping = MmapOptions::new().map_raw_read_only(&*file)?;
             fs::rename(&draft, &path).map(|()| mapping)
         };
         let mapping = write(&mut file).inspect_err(|_| drop(fs::remove_file(&draft)))?;
         let lock = ManuallyDrop::new((Some(file), Some(mapping).filter(|_| !is_planted("unmapped-proof"))));
         Ok(Self { path, identity, lock })
+    }
+
+    /// Replaces the endpoints in the file, if they have changed.
+    pub fn set_endpoints(&mut self, endpoints: Vec<String>) -> io::Result<()> {
+        if endpoints != self.identity.endpoints {
+            // The program may have closed the first descriptor, whose number may belong to another file by now.
+            open(&self.path)?.write_all_at(&head(&endpoints)?, 0)?;
+            self.identity.endpoints = endpoints;
+        }
+        Ok(())
     }
 
     /// Removes the file. Call it only after all work on the peer's shards has ended.
@@ -164,7 +204,7 @@ impl Exited {
 
     /// Reports the crash through a client of the peer's mesh, and then removes the file.
     pub async fn report(&self, client: &Client, keep_for_min: Duration, timeout: Duration) -> Result<()> {
-        self.identity.report_crash(client, keep_for_min, timeout).await?;
+        self.identity.report_crash(client, keep_for_min, timeout, None).await?;
         self.remove();
         Ok(())
     }
@@ -213,6 +253,26 @@ mod tests {
         let file = open(&path).unwrap();
         file.lock().unwrap();
         assert!(Exited::read(path, file).is_some());
+    }
+
+    #[test]
+    fn new_endpoints_keep_the_lock_and_the_marks_and_are_cut_to_fit() {
+        let folder = tempfile::tempdir().unwrap();
+        let (mut held, path) = hold(folder.path());
+        let mark_at = fs::metadata(&path).unwrap().len();
+        open(&path).unwrap().write_all_at(b"#", mark_at).unwrap();
+
+        let endpoints = Vec::from_iter((0..1_000).map(|number| format!("https://node-{number}:7400")));
+        held.set_endpoints(endpoints.clone()).unwrap();
+        assert!(open(&path).unwrap().try_lock().is_err());
+        assert!(fs::read(&path).unwrap().ends_with(b"}#"));
+
+        let file = open(&path).unwrap();
+        file.write_all_at(b" ", mark_at).unwrap();
+        held.unlock();
+        file.lock().unwrap();
+        let written = Exited::read(path, file).unwrap().identity.endpoints;
+        assert!(written.len() > 100 && endpoints.starts_with(&written));
     }
 
     #[test]

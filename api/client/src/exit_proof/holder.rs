@@ -6,7 +6,7 @@ use std::{
     os::unix::process::CommandExt as _,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
-    sync::Arc,
+    sync::{Arc, Weak},
     time::Duration,
 };
 
@@ -18,7 +18,7 @@ use super::{
     file::{Exited, Identity, LockedProof},
     folder::{self, EXTENSION, SENTINEL_LOCK},
 };
-use crate::{Client, context::Environment};
+use crate::{Client, Endpoint, context::Environment};
 
 /// The time that a successor has between its report and its join.
 const SUCCESSOR_KEEP_FOR: Duration = Duration::from_secs(2);
@@ -26,6 +26,8 @@ const SUCCESSOR_KEEP_FOR: Duration = Duration::from_secs(2);
 const OWN_REPORT_WITHIN: Duration = Duration::from_secs(4);
 /// The interval between checks that a sentinel runs.
 const SENTINEL_CHECK: Duration = Duration::from_secs(1);
+/// The interval between checks that the file names the nodes that the peer knows.
+const ENDPOINTS_CHECK: Duration = Duration::from_secs(1);
 /// The pause after a sentinel could not run.
 const SENTINEL_RETRY: Duration = Duration::from_secs(60);
 
@@ -65,13 +67,9 @@ impl Holder {
         })
     }
 
-    fn endpoints(&self) -> Vec<String> {
-        self.client.endpoints().iter().map(ToString::to_string).collect()
-    }
-
     /// Reports the exit of earlier processes under this name, so that this one takes their shards over at once.
     pub(crate) async fn report_predecessors(&self) {
-        let endpoints = self.endpoints();
+        let endpoints = texts(self.client.endpoints());
         for exited in Exited::all_in(&self.folder, &self.prefix) {
             if exited.identity.endpoints.iter().any(|one| endpoints.contains(one))
                 && let Err(error) = exited
@@ -87,12 +85,12 @@ impl Holder {
     /// Reports this process as crashed. If that fails, frees its lock as its exit would, so that a sentinel takes over.
     ///
     /// The report comes first. If it were left to a sentinel, the peer's orderly stop could overtake it, and hide the crash.
-    pub(crate) async fn report_own_crash(&self) {
+    pub(crate) async fn report_own_crash(&self, reason: Option<&str>) {
         let Some(identity) = self.held.lock().as_ref().map(|held| held.identity.clone()) else {
             return;
         };
         let Err(error) = identity
-            .report_crash(&self.client, Duration::ZERO, OWN_REPORT_WITHIN)
+            .report_crash(&self.client, Duration::ZERO, OWN_REPORT_WITHIN, reason)
             .await
         else {
             return self.release();
@@ -116,7 +114,7 @@ impl Holder {
         let identity = Identity {
             peer: peer.to_owned(),
             secret: secret.to_owned(),
-            endpoints: self.endpoints(),
+            endpoints: texts(&self.client.known_endpoints()),
             ca: self.client.ca_path().and_then(|path| std::path::absolute(path).ok()),
             restart_wait_ms: u64::try_from(self.restart_wait.as_millis()).unwrap_or_default(),
         };
@@ -124,6 +122,7 @@ impl Holder {
         *held = LockedProof::create(self.folder.join(name), identity)
             .inspect_err(warn)
             .ok();
+        tokio::spawn(keep_endpoints_current(Arc::downgrade(self)));
         if self.starts_sentinel {
             tokio::spawn(Arc::clone(self).keep_sentinel());
         }
@@ -152,6 +151,26 @@ impl Holder {
             tokio::time::sleep(SENTINEL_CHECK).await;
         }
     }
+}
+
+/// Writes the nodes that the peer learns of into its file, until that is released. The sentinel knows no others, and
+/// the configured ones may be gone after a failover or a replacement of nodes.
+async fn keep_endpoints_current(holder: Weak<Holder>) {
+    loop {
+        tokio::time::sleep(ENDPOINTS_CHECK).await;
+        let Some(holder) = holder.upgrade() else { return };
+        let endpoints = texts(&holder.client.known_endpoints());
+
+        let mut held = holder.held.lock();
+        let Some(held) = held.as_mut() else { return };
+        if let Err(error) = held.set_endpoints(endpoints) {
+            tracing::debug!(%error, "cannot update the endpoints in the exit proof");
+        }
+    }
+}
+
+fn texts(endpoints: &[Endpoint]) -> Vec<String> {
+    endpoints.iter().map(ToString::to_string).collect()
 }
 
 fn warn(error: &io::Error) {

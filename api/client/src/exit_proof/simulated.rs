@@ -3,7 +3,7 @@
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
 use super::{Holder, file::Exited};
-use crate::Client;
+use crate::{Client, Endpoint, Result};
 
 /// The exit proof of a simulated process.
 #[derive(Clone)]
@@ -25,12 +25,13 @@ impl SimulatedProof {
     }
 }
 
-/// Reports the processes of a folder that have exited, as a sentinel does.
-pub async fn report_exits(folder: PathBuf, client: Client) {
+/// Reports the processes of a folder that have exited, as a sentinel does. `connect` gets the endpoints in each file.
+pub async fn report_exits(folder: PathBuf, connect: impl Fn(Vec<Endpoint>) -> Result<Client>) {
     for exited in Exited::all_in(&folder, "") {
-        exited
-            .report(&client, Duration::ZERO, Duration::from_secs(20))
-            .await
-            .ok();
+        let endpoints = exited.identity.endpoints.iter().filter_map(|text| text.parse().ok());
+        if let Ok(client) = connect(endpoints.collect()) {
+            let report = exited.report(&client, Duration::ZERO, Duration::from_secs(20));
+            report.await.ok();
+        }
     }
 }

@@ -138,6 +138,7 @@ pub struct Core {
     following: BTreeMap<ShardKey, (Shard, Following)>,
     resizes: bool,
     defers: bool,
+    swaps_tokens: bool,
     deferred: BTreeMap<ShardKey, Deferral>,
     hand_over: Option<HandOver>,
     leaving: Option<Leaving>,
@@ -191,6 +192,7 @@ impl Core {
             following: BTreeMap::new(),
             resizes: false,
             defers: false,
+            swaps_tokens: false,
             deferred: BTreeMap::new(),
             hand_over: None,
             leaving: None,
@@ -230,6 +232,11 @@ impl Core {
         self.view_position.is_some()
     }
 
+    /// Returns the epoch of the view; 0 without one.
+    pub(super) fn seen_epoch(&self) -> u64 {
+        self.view_position.unwrap_or_default().epoch
+    }
+
     /// Returns the shards being served, with their tokens.
     pub fn serving(&self) -> &BTreeMap<ShardKey, Token> {
         &self.serving
@@ -238,6 +245,10 @@ impl Core {
     /// Returns true if no shard is being served or stopped.
     pub fn is_idle(&self) -> bool {
         self.serving.is_empty() && self.stopping.is_empty()
+    }
+
+    pub(super) fn has_running_stop(&self) -> bool {
+        !self.stopping.is_empty()
     }
 
     /// Returns true if the peer is idle, and every shard whose stop failed has started again since.

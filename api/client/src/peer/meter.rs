@@ -1,6 +1,6 @@
 //! Converts the costs that a program records into the load figures of a heartbeat.
 
-mod counts;
+pub(super) mod counts;
 pub(super) mod lane;
 pub(super) mod ledger;
 mod outcomes;

@@ -60,6 +60,7 @@ pub use listener::{Listener, Resizing};
 #[cfg(feature = "simulation")]
 pub use member::Simulator;
 pub use member::{Join, Member};
+pub use meter::counts::RequestEnd;
 pub use serving::{Lease, Serving, Work};
 pub use shard::Shard;
 pub use wire::{ClientWire, Wire};

@@ -26,7 +26,7 @@ use super::{
     wire::{PERIOD_MAX, duration},
 };
 use crate::{
-    Error,
+    Client, Error,
     clock::LeaseInstant,
     shards::{Heard, Known, is_diverged},
 };
@@ -56,12 +56,17 @@ pub(super) struct Contact {
     pub(super) last_error: Option<Error>,
     /// The last history mark from a leader. It outlasts a rejoin, which a rolled-back cluster may have caused.
     pub(super) history_mark: Vec<u8>,
+    /// The client with the secret of the latest join, until the peer has ended.
+    pub(super) client: Option<Client>,
 }
 
 impl Contact {
     /// Resets the state after a rejoin. Keeps the last error, in case the join times out before another error occurs.
-    pub(super) fn restart(&mut self) {
-        (self.has_heartbeat, self.has_view, self.has_lease) = (false, false, false);
+    pub(super) fn restart(&mut self, client: Option<Client>) {
+        self.client = client;
+        self.has_heartbeat = false;
+        self.has_view = false;
+        self.has_lease = false;
     }
 
     pub(super) fn is_complete(&self) -> bool {
@@ -185,7 +190,8 @@ impl PeerTask {
             watch_retry_at: None,
             core: Core::new(&peer.id)
                 .resizing(resizing != Resizing::Restart)
-                .deferring(peer.drain.is_some()),
+                .deferring(peer.drain.is_some())
+                .swapping_tokens(peer.drain.is_some() && resizing == Resizing::Swap),
             resizing,
             started: LeaseInstant::now(),
             last_event: Duration::ZERO,
@@ -317,6 +323,7 @@ impl PeerTask {
             load,
             telemetry: telemetry.into_iter().collect(),
             seen_revision,
+            seen_epoch: self.core.seen_epoch(),
             lease_epoch: self.core.lease_epoch(),
             history_mark: self.contact.borrow().history_mark.clone(),
             ..HeartbeatRequest::default()

@@ -2,6 +2,7 @@
 
 mod lease;
 mod reports;
+mod stops;
 mod table;
 mod work;
 
@@ -199,6 +200,7 @@ impl Serving {
     pub(super) fn update(&self, core: &Core, started: LeaseInstant, actions: &[Action], swaps: bool) -> Vec<Holds> {
         let mut table = self.table.write();
         table.update_lease(core, started);
+        table.stops.update(core, actions);
         let revoked = actions.iter().map(|action| table.apply(core, action, swaps));
         revoked.inspect(Holds::revoke).collect()
     }
@@ -245,8 +247,9 @@ impl Serving {
 
     /// Adds the recorded load, the obstacles and the failures to a heartbeat.
     pub(super) fn fill_heartbeat(&self, request: &mut HeartbeatRequest, core: &Core) {
+        self.table.write().stops.unstarted = core.waiting_for_stops();
         self.table.read().fill_load(request, core);
-        request.obstacles = self.report_obstacles(core, request.seen_revision);
+        request.obstacles = self.report_obstacles(core);
         request.failures = self.table.read().failures.report(|shard| core.numbers_of(shard));
     }
 

@@ -82,6 +82,9 @@ impl Wire for ClientWire {
         let (client, options) = (self.client.clone(), self.heartbeat_options());
         async move {
             (request.reachable_clusters, request.unreachable_clusters) = client.reachability();
+            let companions = client.companions();
+            request.stuck_map = companions.stuck_map().unwrap_or_default();
+
             let sent = Instant::now();
             client.pulse().begin(sent);
             let response = client.call::<methods::Heartbeat>(request, options).await;
@@ -91,6 +94,7 @@ impl Wire for ClientWire {
                 .ok()
                 .map(|response| duration(response.keeping_lease.or(response.lease)));
             client.pulse().end(sent, lease);
+            companions.heartbeats.lock().record(response.is_ok());
             let mut response = response?;
             if client.is_strained() {
                 // This leaves the leader time for peers without a new lease. Two such intervals fit before a suspicion.

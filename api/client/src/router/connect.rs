@@ -6,12 +6,7 @@ use futures::future::BoxFuture;
 use proto::v1::GetNamespaceRequest;
 
 use super::{Router, unknown_namespace};
-use crate::{
-    Client, Context, Error, Result, ShardMap,
-    context::{Environment, Flags},
-    routing::Role,
-    shards::Options,
-};
+use crate::{Client, Error, Result, ShardMap, routing::Role, shards::Options};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -74,7 +69,7 @@ impl RouterBuilder {
         }
         let client = match self.client {
             Some(client) => client,
-            None => Client::new(&Context::load(&Flags::default(), &Environment::from_process())?)?,
+            None => Client::of_default_context()?,
         };
         let client = client.with_role(Role::Router);
         let options = Options {

@@ -23,6 +23,10 @@ const BACKOFF_UNREACHED: Backoff = Backoff::from_secs(1, 600);
 const KEEP_ALIVE: Duration = Duration::from_secs(240);
 /// Maximum interval at which a router of a small mesh asks for the list again.
 const REFRESH: Duration = Duration::from_secs(20);
+/// Minimum interval at which changes of the mesh make a client ask for the list again.
+const RECHECK_EVERY: Duration = Duration::from_millis(500);
+/// All clients see a change at once, so they spread those requests over this many times the spread of background work.
+const RECHECK_SPREADS: u32 = 4;
 /// Background work is spread over this many times the spread of retries.
 const BACKGROUND_SPREADS: u32 = 12;
 const SPREAD_MAX: Duration = Duration::from_secs(10);
@@ -73,6 +77,9 @@ pub(crate) struct Nodes {
     spread: Duration,
     spread_at: Option<Instant>,
     refresh_at: Option<Instant>,
+    /// The time at which to ask for the list because the mesh has changed, and the last time at which that was done.
+    recheck_at: Option<Instant>,
+    rechecked_at: Option<Instant>,
     /// True if a peer shares this client, and needs its connections to the voters.
     pub(crate) has_peer: bool,
 }
@@ -155,6 +162,24 @@ impl Nodes {
         up.chain(untried).map(|node| node.endpoint.clone()).collect()
     }
 
+    /// Returns the voters in order of rank; with `only_reached`, those that have responded before.
+    pub(crate) fn voters(&self, only_reached: bool) -> Vec<Endpoint> {
+        let voters = self.of(Role::Peer).filter(|node| node.was_reached || !only_reached);
+        voters.map(|node| node.endpoint.clone()).collect()
+    }
+
+    /// Asks for the list again soon, because the mesh has a new revision.
+    ///
+    /// Every change of the nodes makes a revision. Without this, all known nodes could be replaced between two refreshes.
+    pub(crate) fn recheck(&mut self, entropy: &dyn Entropy) {
+        if self.nodes.is_empty() || self.recheck_at.is_some() {
+            return;
+        }
+        let now = Instant::now();
+        let earliest = self.rechecked_at.map_or(now, |at| now.max(at + RECHECK_EVERY));
+        self.recheck_at = Some(earliest + up_to(entropy, self.background_spread() * RECHECK_SPREADS));
+    }
+
     /// Returns true if this many voters are a majority. One of them then knows the leader, if there is one.
     pub(crate) fn is_majority(&self, voters: usize) -> bool {
         voters * 2 > self.of(Role::Peer).count()
@@ -217,6 +242,15 @@ impl Nodes {
             due.extend(self.refresh_at.take_if(|at| *at <= now).map(|_| current.clone()));
             self.refresh_at
                 .get_or_insert_with(|| now + jitter(entropy, REFRESH) + up_to(entropy, spread));
+        }
+
+        if let Some(current) = current
+            && self.recheck_at.take_if(|at| *at <= Instant::now()).is_some()
+        {
+            self.rechecked_at = Some(Instant::now());
+            if !due.contains(current) {
+                due.push(current.clone());
+            }
         }
         due
     }

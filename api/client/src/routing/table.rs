@@ -310,6 +310,14 @@ impl Table {
         self.configured.iter().filter(is_home).cloned().collect()
     }
 
+    /// Returns the voters that have responded, then the active cluster's other endpoints, then all others.
+    pub(crate) fn known_endpoints(&mut self) -> Vec<Endpoint> {
+        let mut known = self.active_nodes().map(|nodes| nodes.voters(true)).unwrap_or_default();
+        known.extend(self.active_endpoints());
+        known.extend(self.all_endpoints());
+        distinct(known.iter())
+    }
+
     /// Returns the configured endpoints, then the active cluster's, then all others.
     pub(crate) fn all_endpoints(&self) -> Vec<Endpoint> {
         let active = self.active().and_then(|id| self.advertised.get(id));

@@ -23,14 +23,20 @@ use super::{
     keeper::Keeper,
     table::View,
 };
-use crate::{Client, Error, Result};
+use crate::{Client, Error, Result, client::Follower, responses::Responses};
 
 /// Timeout of the final write of the cache file.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(10);
+/// A map is stuck once it has been unconfirmed for this long while the mesh was there.
+const STUCK_AFTER: Duration = Duration::from_secs(10);
 
 /// A shard map and its background task.
 pub(super) struct MapHandle {
     pub(super) shared: Arc<Shared>,
+    /// The client of the watch; `None` for a static map.
+    pub(super) client: Option<Client>,
+    /// Empty for all namespaces.
+    namespace: String,
     task: Mutex<Option<JoinHandle<()>>>,
     /// Ends the task when it is set or dropped.
     stop: watch::Sender<bool>,
@@ -58,6 +64,8 @@ pub(super) struct MapStatus {
     pub(super) last_error: Option<String>,
     /// Set while the mesh refuses the watch's credential.
     pub(super) refusal: Option<Error>,
+    /// Such refusals also prove that the mesh is there.
+    pub(super) refusals: Responses,
     pub(super) cache_refused: Option<String>,
     pub(super) cache_unwritten: Option<String>,
 }
@@ -101,8 +109,9 @@ impl MapHandle {
             },
             revision: saved.revision,
         };
+        let namespace = options.namespace.clone().unwrap_or_default();
         let request = WatchShardsRequest {
-            namespace: options.namespace.clone().unwrap_or_default(),
+            namespace: namespace.clone(),
             // The mesh rejects a resume token from a watch without this flag, so a cached map without endpoints gets a
             // new snapshot.
             follow_endpoints: true,
@@ -110,13 +119,27 @@ impl MapHandle {
             ..WatchShardsRequest::default()
         };
         let events = follow(client.clone(), request, start.clone());
-        let keeper = Keeper::new(Arc::new(client), options, start, events, Arc::clone(&shared));
+        let keeper = Keeper::new(Arc::new(client.clone()), options, start, events, Arc::clone(&shared));
         let task = tokio::spawn(keeper.run(stopped));
-        Arc::new(Self {
+        let map = Arc::new(Self {
             shared,
+            client: Some(client.clone()),
+            namespace,
             task: Mutex::new(Some(task)),
             stop,
-        })
+        });
+
+        // Most namespaces have the name of their service.
+        map.follow_with(&client, &map.namespace);
+        map
+    }
+
+    /// Makes the map a companion of the peers that derive from `other`, and prefers the one of `service`.
+    pub(super) fn follow_with(self: &Arc<Self>, other: &Client, service: &str) {
+        let Some(client) = &self.client else { return };
+        let companions = other.companions();
+        companions.add_map(Arc::<Self>::downgrade(self));
+        client.accompany(companions, service);
     }
 
     /// Returns a static map without a watch.
@@ -131,6 +154,8 @@ impl MapHandle {
     pub(super) fn from_shared(shared: Arc<Shared>) -> Arc<Self> {
         Arc::new(Self {
             shared,
+            client: None,
+            namespace: String::new(),
             task: Mutex::default(),
             stop: watch::Sender::new(true),
         })
@@ -184,6 +209,33 @@ impl MapHandle {
             // The task returns nothing.
             let _ = tokio::time::timeout(CLOSE_TIMEOUT, task).await;
         }
+    }
+}
+
+impl Follower for MapHandle {
+    fn stuck(&self) -> Option<String> {
+        let client = self.client.as_ref()?;
+        let is_closed = *self.stop.borrow();
+        if is_closed || self.shared.freshness.is_current() {
+            return None;
+        }
+
+        // Only the time in which the mesh was there counts. Otherwise all routers would be stuck at the end of an outage.
+        let heartbeats = *client.companions().heartbeats.lock();
+        let limit = STUCK_AFTER + client.resume_time();
+        let status = self.shared.status.lock();
+        let is_stuck = [heartbeats, status.refusals]
+            .iter()
+            .any(|responses| responses.span_after(status.confirmed_at) >= limit);
+        if !is_stuck {
+            return None;
+        }
+
+        let cause = status.last_error.as_deref().unwrap_or("no node confirms it");
+        Some(match self.namespace.as_str() {
+            "" => format!("cannot watch the shards: {cause}"),
+            namespace => format!("cannot watch the shards of {namespace}: {cause}"),
+        })
     }
 }
 

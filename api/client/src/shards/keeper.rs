@@ -178,7 +178,9 @@ impl Keeper {
         if status.last_error.is_none() || status.refusal.is_some() != refusal.is_some() {
             tracing::warn!(reason, "shard map watch failed; retrying");
         }
-        (status.last_error, status.refusal) = (Some(reason), refusal);
+        status.refusals.record(refusal.is_some());
+        status.last_error = Some(reason);
+        status.refusal = refusal;
     }
 
     fn apply_update(&mut self, view: &mut View, update: Update, token: String) {

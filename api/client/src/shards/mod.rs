@@ -25,7 +25,7 @@ use std::{path::PathBuf, sync::Arc, time::Duration};
 use proto::v1;
 use tokio::time::Instant;
 
-use crate::{Client, Result, routing::Role};
+use crate::{Client, Result, client::Follower as _, routing::Role};
 
 pub use feed::{Change, Known, Update};
 pub(crate) use follow::follow;
@@ -164,6 +164,21 @@ impl ShardMap {
     /// Returns true if a node has recently confirmed that the map is complete.
     pub(crate) fn is_current(&self) -> bool {
         self.handle.shared.freshness.is_current()
+    }
+
+    /// See [`Router::stuck`](crate::Router::stuck).
+    pub(crate) fn stuck(&self) -> Option<String> {
+        self.handle.stuck()
+    }
+
+    /// See [`Router::client`](crate::Router::client).
+    pub(crate) fn client(&self) -> Option<Client> {
+        self.handle.client.clone()
+    }
+
+    /// Follows the mesh together with the peer of `service` that has this client.
+    pub(crate) fn follow_with(&self, peer: &Client, service: &str) {
+        self.handle.follow_with(peer, service);
     }
 
     /// Calls `check` now and after every change, until it returns a value. The caller sets the deadline.

@@ -45,7 +45,7 @@ pub(crate) fn add_renewal_hint(error: Error, client_validity: Option<&RangeInclu
     }
     if is_server_validity_error(&error) {
         return error.with_hint(
-            "if this machine's clock is right, renew the node's certificate with `meshkit-node certs renew`",
+            "if this machine's clock is right, renew the nodes' certificates with `meshkit-node certs renew-all`",
         );
     }
     error

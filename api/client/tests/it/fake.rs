@@ -538,6 +538,7 @@ services! {
     namespace_service_server::NamespaceService {
         list_namespaces = "ListNamespaces" (ListNamespacesRequest) -> ListNamespacesResponse;
         get_namespace = "GetNamespace" (GetNamespaceRequest) -> Namespace;
+        get_forwarding_key = "GetForwardingKey" (GetForwardingKeyRequest) -> ForwardingKey;
         create_namespace = "CreateNamespace" (CreateNamespaceRequest) -> Namespace;
         reshape_namespace = "ReshapeNamespace" (ReshapeNamespaceRequest) -> Namespace;
         set_namespace_policy = "SetNamespacePolicy" (SetNamespacePolicyRequest) -> Namespace;
@@ -562,6 +563,7 @@ services! {
     }
     presence_service_server::PresenceService {
         heartbeat = "Heartbeat" (HeartbeatRequest) -> HeartbeatResponse;
+        report_requests = "ReportRequests" (ReportRequestsRequest) -> ReportRequestsResponse;
         list_presence = "ListPresence" (ListPresenceRequest) -> ListPresenceResponse;
         list_shard_loads = "ListShardLoads" (ListShardLoadsRequest) -> ListShardLoadsResponse;
         get_shard_heat = "GetShardHeat" (GetShardHeatRequest) -> GetShardHeatResponse;

@@ -24,7 +24,7 @@ use crate::fake::{Fake, Reply};
 
 const SECOND: Duration = Duration::from_secs(1);
 /// An endpoint that refuses connections.
-const DEAD: &str = "https://dead:9";
+pub const DEAD: &str = "https://dead:9";
 
 /// Two nodes, on the ports 1 and 2.
 #[derive(Default)]
@@ -72,7 +72,7 @@ pub fn client(network: &Arc<Network>, ports: &[u16]) -> Client {
     builder.entropy(Arc::new(entropy)).build().unwrap()
 }
 
-fn lease(seconds: i64, spread_ms: u64) -> Reply {
+pub fn lease(seconds: i64, spread_ms: u64) -> Reply {
     let response = HeartbeatResponse {
         lease: Some(prost_types::Duration { seconds, nanos: 0 }),
         ..HeartbeatResponse::default()

@@ -4,6 +4,7 @@
 extern crate meshkit_api_client as api_client;
 
 mod calls;
+mod cut_leader;
 mod fake;
 mod fake_regions;
 mod goaway;
@@ -13,5 +14,6 @@ mod large_mesh;
 mod lost_connection;
 mod regions;
 mod released;
+mod stuck_maps;
 mod tls;
 mod token_source;

@@ -13,6 +13,7 @@ from meshkit._errors import MeshError, check_timeout
 from meshkit._generated.methods import AsyncMethods, BlockingMethods
 from meshkit._transport import probe
 from meshkit._transport.call import ATTEMPT_TIMEOUT
+from meshkit._transport.companions import BorrowedSecret
 from meshkit._transport.nodes import Role
 from meshkit._transport.session import RecentEndpoints, Session
 from meshkit._transport.token import bearer
@@ -40,6 +41,10 @@ class AsyncClient(AsyncMethods):
     def _with_role(self, role: Role) -> Self:
         self._session = replace(self._session, role=role)
         return self
+
+    def _for_router(self, namespace: str) -> Self:
+        self._session = replace(self._session, borrowed=BorrowedSecret(self._session.companions, namespace))
+        return self._with_role(Role.ROUTER)
 
     def in_cluster(self, cluster: str) -> Self:
         """Returns a client that calls only `cluster` and does not follow failovers. It shares the connections."""

@@ -1,6 +1,7 @@
 """The clock of leases, and the pauses of this process that it shows."""
 
 import asyncio
+import sys
 import time
 from collections.abc import Callable
 from functools import partial
@@ -9,10 +10,11 @@ from google.protobuf.duration_pb2 import Duration
 
 Clock = Callable[[], float]
 
+# The number is the same on every Linux. A Python that was built with old headers lacks `time.CLOCK_BOOTTIME`.
+_CLOCK_BOOTTIME = 7
+
 # Unlike time.monotonic, Linux's boot clock keeps counting while the machine is suspended.
-LEASE_CLOCK: Clock = (
-    partial(time.clock_gettime, time.CLOCK_BOOTTIME) if hasattr(time, "CLOCK_BOOTTIME") else time.monotonic
-)
+LEASE_CLOCK: Clock = partial(time.clock_gettime, _CLOCK_BOOTTIME) if sys.platform == "linux" else time.monotonic
 
 
 def duration(seconds: float) -> Duration:

@@ -3,7 +3,10 @@
 from __future__ import annotations
 
 import re
+from collections.abc import Iterable
 from hashlib import sha256
+from heapq import nlargest
+from itertools import pairwise
 from struct import Struct
 from typing import NamedTuple
 
@@ -45,6 +48,19 @@ class HashRange(NamedTuple):
 
     def __str__(self) -> str:
         return f"{self.first:016x}-{self.last:016x}"
+
+
+def covering_ranges(ranges: Iterable[HashRange], count_max: int) -> list[HashRange]:
+    """Joins disjoint ranges that touch, and then those with the smallest gaps, until at most `count_max` are left."""
+    ordered = sorted(ranges)
+    if not ordered:
+        return []
+
+    gaps = [(after.first - before.last, before.last, after.first) for before, after in pairwise(ordered)]
+    kept = sorted((last, first) for width, last, first in nlargest(count_max - 1, gaps) if width > 1)
+    firsts = [ordered[0].first, *(first for _, first in kept)]
+    lasts = [*(last for last, _ in kept), ordered[-1].last]
+    return list(map(HashRange, firsts, lasts))
 
 
 def range_of(shard: v1.Shard) -> HashRange | None:

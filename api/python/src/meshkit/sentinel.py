@@ -15,6 +15,7 @@ from meshkit._context import Context
 from meshkit._errors import MeshError
 from meshkit._exit_proof import files
 from meshkit._tasks import in_thread
+from meshkit._transport.nodes import Role
 
 _SCAN_EVERY_S = 0.2
 _IDLE_AFTER_S = 3
@@ -64,14 +65,15 @@ async def _watch(path: Path) -> None:
 async def _report(identity: files.Identity) -> None:
     context = Context(tuple(identity.endpoints), Path(identity.ca) if identity.ca else None)
     deadline = monotonic() + _REPORT_WITHIN_S
-    while True:
-        async with AsyncClient(context) as client:
+    # One client makes all attempts, so that it remembers the nodes that do not respond.
+    async with AsyncClient(context)._with_role(Role.PEER) as client:
+        while True:
             try:
                 return await files.report(client, identity, 0, _ATTEMPT_WITHIN_S)
             except MeshError:
                 if monotonic() >= deadline:
                     raise
-        await asyncio.sleep(_SCAN_EVERY_S)
+            await asyncio.sleep(_SCAN_EVERY_S)
 
 
 def _main() -> None:

@@ -11,6 +11,7 @@ from meshkit._member.actions import (
     Action,
     Heartbeat,
     Prepare,
+    Renew,
     Resize,
     RestartWatch,
     Standby,
@@ -78,6 +79,8 @@ def describe(core: Core, action: Action) -> Json:
             return {"type": "start", "shard": shard.key[1], "token": str(token)}
         case Stop(shard, token, reason):
             return {"type": "stop", "shard": shard.key[1], "token": str(token), "why": reason}
+        case Renew():
+            raise AssertionError("only a core with a drainer renews tokens")
         case Resize(old, new):
             sides = ([{"shard": one.shard.key[1], "token": str(one.token)} for one in side] for side in (old, new))
             return {"type": "resize", "old": next(sides), "new": next(sides)}

@@ -22,6 +22,7 @@ fn checkpoint_must_be_signed_by_the_cluster_of_its_timeline() {
         floor: Revision(1),
         feature_level: 3,
         meta: Meta::default(),
+        secret: None,
     };
     let records = edited_trail(6, |unit| {
         if unit.position.revision.0 >= 4 {

@@ -60,7 +60,9 @@ impl Core {
     pub(super) fn on_hand_over_failure(&mut self, now: Duration) {
         let waits = match self.hand_over {
             None => return,
-            Some(HandOver::Announced(_) | HandOver::Accepted(_)) => self.lease_until() > Some(now) && self.has_shards(),
+            Some(HandOver::Announced(_) | HandOver::Accepted(_)) => {
+                self.lease_until() > Some(now) && self.needs_lease()
+            }
             Some(HandOver::Unsupported(_)) => false,
         };
         if !waits {
@@ -78,7 +80,7 @@ impl Core {
     pub(super) fn leave_if_handed_over(&mut self, now: Duration) {
         if let Some(HandOver::Accepted(position)) = self.hand_over
             && self.view_position >= Some(position)
-            && !self.has_shards()
+            && !self.needs_lease()
         {
             self.leave(now);
         }
@@ -89,6 +91,11 @@ impl Core {
         self.leaving.get_or_insert(Leaving { since, is_announced });
         self.hand_over = None;
         self.heartbeat_due = Some(now);
+    }
+
+    /// Leaving ends the lease. A program that drains still needs it for the requests of a shard that left without waiting.
+    fn needs_lease(&self) -> bool {
+        self.has_shards() || (self.defers && !self.is_idle())
     }
 
     /// Returns true if the peer owns a shard or is the target of a move.

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use statemachine_rules::is_planted;
 
-use super::{Core, Lease, Position, ServingGate, Token};
+use super::{Action, Core, Lease, Position, ServingGate, ShardKey, Token};
 
 #[derive(Debug, Default)]
 pub(super) struct Keeping {
@@ -31,6 +31,30 @@ impl Core {
     /// Returns the last two epochs of the peer's tokens, if it had a lease throughout.
     pub(in crate::peer) fn unbroken_epochs(&self) -> Option<(u64, u64)> {
         self.keeping.unbroken
+    }
+
+    /// Makes the core give a shard the token of a new epoch by [`Action::Resize`], if it was served without a break.
+    /// Otherwise it stops the shard and starts it again.
+    pub(in crate::peer) fn swapping_tokens(mut self, swaps_tokens: bool) -> Self {
+        self.swaps_tokens = swaps_tokens;
+        self
+    }
+
+    /// Continues a shard that is served under `token` with the token of the current epoch, if only that has changed.
+    pub(super) fn swap_token(&mut self, gate: ServingGate, key: &ShardKey, token: Token) -> Option<Action> {
+        let (before, mesh_epoch) = self.keeping.unbroken?;
+        let next = Token { mesh_epoch, ..token };
+        let is_continued = before == token.mesh_epoch && gate.is_open() && self.keeps_serving(gate, key, next);
+        if !self.swaps_tokens || !is_continued {
+            return None;
+        }
+
+        let shard = self.working.get(key)?.clone();
+        self.serving.insert(key.clone(), next);
+        Some(Action::Resize {
+            old: vec![(shard.clone(), token)],
+            new: vec![(shard, next)],
+        })
     }
 
     /// An earlier offer stays, so that a view that always lags a little still reaches one.

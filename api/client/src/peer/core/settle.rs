@@ -125,6 +125,11 @@ impl Core {
             if self.defer_stop(gate, shard, token) || self.keeps_serving(gate, shard, token) {
                 continue;
             }
+            if let Some(swap) = self.swap_token(gate, shard, token) {
+                actions.push(swap);
+                continue;
+            }
+
             let reason = self.stop_reason(now, shard);
             self.serving.remove(shard);
             self.affinity.remove(shard);

@@ -71,6 +71,21 @@ impl Core {
         wanted.map(|(key, _)| key).filter(|key| !self.serving.contains_key(key))
     }
 
+    /// Returns the shards that would start now if no stop were running.
+    pub(in crate::peer) fn waiting_for_stops(&self) -> Vec<Shard> {
+        if !self.may_start() || !self.has_running_stop() {
+            return Vec::new();
+        }
+        self.unstarted().filter_map(|key| self.shard(key).cloned()).collect()
+    }
+
+    /// Returns true if this peer owns a shard that no peer may serve.
+    pub(in crate::peer) fn is_disabled(&self, key: &ShardKey) -> bool {
+        let state = self.view.get(key);
+        let is_replaced = self.working.get(key).is_some_and(|shard| self.is_replaced(shard));
+        !is_replaced && state.is_some_and(|state| state.is_owner && state.status == Status::Disabled)
+    }
+
     /// Returns the position of a revision in the current watch.
     fn position_at(&self, revision: u64) -> Position {
         let epoch = self.watch_epoch.unwrap_or_default();

@@ -5,7 +5,7 @@ mod failed_start;
 use std::{future::IntoFuture, io, path::PathBuf, sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
-use proto::v1::JoinPeerRequest;
+use proto::v1::{JoinPeerRequest, RequestRules};
 use tokio::sync::{oneshot, watch};
 
 use super::{
@@ -16,8 +16,8 @@ use super::{
     task_lost,
 };
 use crate::{
-    Client, Context, Error, Result,
-    context::{Environment, Flags},
+    Client, Error, Result,
+    context::Environment,
     exit_proof::Holder,
     peer::{Drain, Duty, Listener, Report, STOP_WITHIN, Serving, listener::DutyListener, wire::PERIOD_MAX},
 };
@@ -82,6 +82,11 @@ impl Join {
         self
     }
 
+    /// Returns the address at which others reach the peer.
+    pub fn endpoint(&self) -> &str {
+        self.request.endpoints.first().map_or("", String::as_str)
+    }
+
     /// Returns true if a [`Duty`] or a [`Listener`] was given.
     pub fn has_listener(&self) -> bool {
         self.duty.is_some()
@@ -96,6 +101,14 @@ impl Join {
     /// Asks for the shards of only one of the service's namespaces. A mesh below feature level 5 ignores that.
     pub fn only_namespace(self, name: impl Into<String>) -> Self {
         self.label("meshkit.namespace", name)
+    }
+
+    /// Tells the mesh how this process reads the requests of `namespace`: the keys that it uses, and its own reads and streams.
+    /// The mesh refuses the join with `request_rules_differ` if they contradict the namespace's rules.
+    pub fn request_rules(mut self, namespace: &str, rules: RequestRules) -> Self {
+        namespace.clone_into(&mut self.request.requests_namespace);
+        self.request.requests = Some(rules);
+        self
     }
 
     /// Uses this client instead of the context file and the `MESH_*` variables.
@@ -160,7 +173,7 @@ impl Join {
         self
     }
 
-    /// Asks for a lease of at least 1 s that is shorter than the mesh's `presence.lease`.
+    /// Asks for a lease of at least 1 s that is shorter than that of the service's namespaces.
     /// If the process hangs or is cut off, its shards move sooner. It also stops sooner in an outage of the control plane.
     pub fn lease(mut self, lease: Duration) -> Self {
         self.request.lease = lease.min(PERIOD_MAX).try_into().ok();
@@ -199,7 +212,7 @@ impl Join {
     pub fn target(&mut self) -> Result<(&str, Client)> {
         let client = match self.client.take() {
             Some(client) => client,
-            None => Client::new(&Context::load(&Flags::default(), &Environment::from_process())?)?,
+            None => Client::of_default_context()?,
         };
         Ok((&self.request.service, self.client.insert(client).clone()))
     }
@@ -252,7 +265,7 @@ impl Join {
             hold_timeout: self.callback_timeout,
             stop: stop_signal,
             failure,
-            has_failed: Arc::clone(&failure_flag.0),
+            crash_reason: Arc::clone(&failure_flag.0),
             pending_join: Some(report_join),
         };
         let contact = supervisor.contact.subscribe();
@@ -289,11 +302,20 @@ impl IntoFuture for Join {
                 )
             });
             let holder = holder.flatten().map(Arc::new);
+            let presenting = super::service_credential::keep_presenting(client.clone());
             let registrar: Arc<dyn Registrar> = match holder.clone() {
                 Some(holder) => Arc::new(ProvingRegistrar { client, holder }),
                 None => Arc::new(client),
             };
             let member = self.join_with(registrar, &environment, spawn_thread).await?;
+
+            let mut outcome = member.outcome.clone();
+            tokio::spawn(async move {
+                tokio::select! {
+                    () = presenting => {}
+                    _ = outcome.wait_for(Option::is_some) => {}
+                }
+            });
             Ok(Member { holder, ..member })
         })
     }

@@ -4,25 +4,24 @@ mod call_order;
 mod isolated;
 mod join;
 pub(super) mod registrar;
+mod service_credential;
 #[cfg(feature = "simulation")]
 mod simulated;
 mod supervisor;
+mod unsaved;
 
 use std::{
     collections::BTreeMap,
     fmt,
     fs::File,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
 use tokio::{sync::watch, time::timeout};
 
 use super::{Claim, Hold, ReadClaim, Serving, ShardKey, Work, run::Contact};
-use crate::{Error, Result, exit_proof::Holder, shards::Token};
+use crate::{Client, Error, Result, exit_proof::Holder, shards::Token};
 
 pub use join::Join;
 #[cfg(feature = "simulation")]
@@ -48,13 +47,15 @@ pub struct Member {
     holder: Option<Arc<Holder>>,
 }
 
-/// True if the program has failed. A panic that drops the last [`Member`] sets it.
+/// Holds a reason, which may be empty, once the program has failed. A panic that drops the last [`Member`] sets it.
 #[derive(Default)]
-struct FailureFlag(Arc<AtomicBool>);
+struct FailureFlag(Arc<OnceLock<String>>);
 
 impl Drop for FailureFlag {
     fn drop(&mut self) {
-        self.0.fetch_or(std::thread::panicking(), Ordering::Release);
+        if std::thread::panicking() {
+            self.0.get_or_init(|| "the program has panicked".to_owned());
+        }
     }
 }
 
@@ -67,6 +68,11 @@ impl Member {
     /// Returns the name of the peer's service.
     pub fn service(&self) -> &str {
         &self.service
+    }
+
+    /// Returns the client that has the peer's secret; `None` once the peer has ended.
+    pub(crate) fn client(&self) -> Option<Client> {
+        self.contact.borrow().client.clone()
     }
 
     /// Returns a duplicate of the [exit proof](crate::exit_proof)'s locked file, if there is one.
@@ -192,7 +198,13 @@ impl Member {
 
     /// Makes the mesh record a later [`Member::stop`] as a crash, so that the service does not seem stopped on purpose.
     pub fn mark_failed(&self) {
-        self.failure_flag.0.store(true, Ordering::Release);
+        self.mark_failed_because("");
+    }
+
+    /// Like [`Member::mark_failed`], with a reason for the status and the audit trail, such as "its disk is full".
+    /// Only the first reason counts, and it must hold no secret.
+    pub fn mark_failed_because(&self, reason: &str) {
+        self.failure_flag.0.get_or_init(|| registrar::crash_reason(reason));
     }
 
     /// Reports a crash, so that the shards move at once and without a hand-over. The peer then stops in the background.
@@ -203,7 +215,8 @@ impl Member {
         self.mark_failed();
         self.serving.close();
         if let Some(holder) = &self.holder {
-            holder.report_own_crash().await;
+            let reason = self.failure_flag.0.get().filter(|reason| !reason.is_empty());
+            holder.report_own_crash(reason.map(String::as_str)).await;
         }
         self.stop.send_replace(true);
     }

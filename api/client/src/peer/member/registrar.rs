@@ -16,9 +16,20 @@ use crate::{
 
 /// The time limit of `LeavePeer`. If the call fails, the name is free once the lease has expired.
 const LEAVE_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time limit of one attempt at `LeavePeer`. A silent node must leave time for another.
+const LEAVE_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// Calls `LeavePeer`. With true, the mesh records a crash instead of a clean stop.
-pub(in crate::peer) type Leave = Box<dyn FnOnce(bool) -> BoxFuture<'static, Result<()>> + Send>;
+/// The longest reason for a crash that the mesh shows.
+const REASON_CHARS_MAX: usize = 200;
+
+/// Calls `LeavePeer`. With a reason, which may be empty, the mesh records a crash instead of a clean stop.
+pub(in crate::peer) type Leave = Box<dyn FnOnce(Option<String>) -> BoxFuture<'static, Result<()>> + Send>;
+
+/// Makes a text fit for the audit trail, which refuses long reasons and control characters.
+pub(super) fn crash_reason(text: &str) -> String {
+    let chars = text.chars().map(|c| if c.is_control() { ' ' } else { c });
+    chars.take(REASON_CHARS_MAX).collect()
+}
 
 /// The result of a successful join.
 pub(in crate::peer) struct Admission {
@@ -26,6 +37,8 @@ pub(in crate::peer) struct Admission {
     pub(in crate::peer) secret: SecretString,
     /// Authenticates with the peer's own secret.
     pub(in crate::peer) wire: Arc<dyn Wire>,
+    /// Has that secret too; `None` if a test plays the mesh.
+    pub(in crate::peer) client: Option<Client>,
     pub(in crate::peer) leave: Leave,
 }
 
@@ -43,6 +56,7 @@ impl Registrar for Client {
     fn join(&self, request: JoinPeerRequest, within: Duration) -> BoxFuture<'_, Result<Admission>> {
         Box::pin(async move {
             let lease = request.lease.and_then(|lease| Duration::try_from(lease).ok());
+            let service = request.service.clone();
             // Each call gets a new idempotency key, and reads the token file again if the token is refused.
             let client = self.with_role(Role::Peer);
             let response = client
@@ -52,23 +66,32 @@ impl Registrar for Client {
             let id = response.peer.unwrap_or_default().id;
             // Nodes prefer a bearer token to the connection's client certificate.
             let secret = response.secret.into();
-            let client = client.with_token(&secret)?;
+            let client = client.for_joined_peer(&service, &secret)?;
             let wire = Arc::new(ClientWire::new(client.clone()).with_lease(lease));
             let request = LeavePeerRequest {
                 id: id.clone(),
                 ..LeavePeerRequest::default()
             };
-            let leave: Leave = Box::new(move |crashed| {
+            let leaving = client.clone();
+            let leave: Leave = Box::new(move |crash| {
                 Box::pin(async move {
-                    let request = LeavePeerRequest { crashed, ..request };
-                    let left = client.call::<methods::LeavePeer>(request, with_timeout(LEAVE_TIMEOUT));
-                    left.await.map(drop)
+                    let request = LeavePeerRequest {
+                        crashed: crash.is_some(),
+                        reason: crash.unwrap_or_default(),
+                        ..request
+                    };
+                    let options = CallOptions {
+                        attempt_timeout: Some(LEAVE_ATTEMPT_TIMEOUT),
+                        ..with_timeout(LEAVE_TIMEOUT)
+                    };
+                    leaving.call::<methods::LeavePeer>(request, options).await.map(drop)
                 })
             });
             Ok(Admission {
                 id,
                 secret,
                 wire,
+                client: Some(client),
                 leave,
             })
         })
@@ -88,9 +111,9 @@ impl Registrar for ProvingRegistrar {
             let admission = Registrar::join(&self.client, request, within).await?;
             self.holder.hold(&admission.id, admission.secret.expose_secret());
             let (leave, holder) = (admission.leave, Arc::clone(&self.holder));
-            let leave: Leave = Box::new(move |crashed| {
+            let leave: Leave = Box::new(move |crash| {
                 Box::pin(async move {
-                    let left = leave(crashed).await;
+                    let left = leave(crash).await;
                     holder.release();
                     left
                 })
@@ -100,7 +123,7 @@ impl Registrar for ProvingRegistrar {
     }
 }
 
-fn with_timeout(timeout: Duration) -> CallOptions {
+pub(super) fn with_timeout(timeout: Duration) -> CallOptions {
     CallOptions {
         timeout: Some(timeout),
         ..CallOptions::default()

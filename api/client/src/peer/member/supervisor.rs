@@ -2,10 +2,7 @@
 
 use std::{
     pin::pin,
-    sync::{
-        Arc,
-        atomic::{AtomicBool, Ordering},
-    },
+    sync::{Arc, OnceLock},
     time::Duration,
 };
 
@@ -48,8 +45,8 @@ pub(super) struct Supervisor {
     pub(super) stop: watch::Receiver<bool>,
     /// The error that ends the peer without a hand-over.
     pub(super) failure: watch::Sender<Option<Error>>,
-    /// True if the program stops because it has failed.
-    pub(super) has_failed: Arc<AtomicBool>,
+    /// Set if the program stops because it has failed. The reason may be empty.
+    pub(super) crash_reason: Arc<OnceLock<String>>,
     /// Sends the peer's name or the error to the caller of the join; `None` once the join has returned.
     pub(super) pending_join: Option<oneshot::Sender<Result<String>>>,
 }
@@ -59,14 +56,19 @@ impl Supervisor {
         let mut leave = None;
         let result = self.run_membership(&mut leave).await;
         let is_cancelled = self.pending_join.as_ref().is_some_and(oneshot::Sender::is_closed);
-        let has_failed = self.has_failed.load(Ordering::Acquire) || (result.is_err() && !is_cancelled);
+        if result.is_err() && !is_cancelled {
+            self.crash_reason.get_or_init(String::new);
+        }
+
         // An invalid secret means that an earlier attempt succeeded, or that the mesh has dropped the peer.
         if let Some(leave) = leave
-            && let Err(error) = leave(has_failed).await
+            && let Err(error) = leave(self.crash_reason.get().cloned()).await
             && error.code() != "unauthenticated"
         {
             tracing::warn!(peer = self.request.id, %error, "cannot leave: the name stays taken until the lease expires");
         }
+        self.contact.send_modify(|contact| contact.client = None);
+
         let Err(error) = &result else { return result };
         if let Some(join) = self.pending_join {
             join.send(Err(error.clone())).ok();
@@ -85,7 +87,7 @@ impl Supervisor {
         let contact = self.contact.clone();
         while let Some(admission) = self.register(deadline).await? {
             self.request.id = admission.id;
-            contact.send_modify(Contact::restart);
+            contact.send_modify(|contact| contact.restart(admission.client));
             let has_stopped_all = self.serve(admission.wire, &contact, deadline).await;
             *leave = has_stopped_all.then_some(admission.leave);
             if let Some(error) = self.failure.borrow().clone() {

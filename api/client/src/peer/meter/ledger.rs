@@ -5,11 +5,17 @@ use std::{collections::BTreeMap, time::Duration};
 use proto::v1::HeartbeatRequest;
 use tokio::time::Instant;
 
-use super::{counts::Counts, outcomes::Outcomes};
+use super::{
+    counts::{Counts, RequestEnd},
+    outcomes::Outcomes,
+};
 use crate::peer::{ShardKey, obstacles::Obstacles};
 
 /// The leader rejects a heartbeat with more telemetry figures.
 const TELEMETRY_MAX: usize = 32;
+/// A client that leaves sooner is counted, but does not prove that its key is unserved. Otherwise any client could make
+/// the mesh record an outage.
+const HANGING_MIN: Duration = Duration::from_millis(500);
 
 /// The key that some work is charged to.
 #[derive(Clone)]
@@ -64,31 +70,33 @@ impl Ledger {
         now: Instant,
         obstacles: &mut Obstacles,
     ) {
-        let began = self.waiting.remove(&serial).map(|(_, began)| began);
-        let (key, latency) = (account.hash_or_number(), began.map(|began| now - began));
-        let (answer, is_abandoned) = match ending {
-            Ending::Answered { has_failed } => (Some(has_failed), false),
-            Ending::Abandoned => (None, true),
-            Ending::Dropped => (None, self.has_answers),
-            Ending::Excused => (None, false),
+        let key = account.hash_or_number();
+        // A stream does not wait, so it has no latency.
+        let latency = self.waiting.remove(&serial).map(|(_, began)| now - began);
+        let waited = latency.unwrap_or_default();
+        let answer = match ending {
+            Ending::Answered { has_failed } => Some(has_failed),
+            Ending::Abandoned | Ending::Dropped | Ending::Excused => None,
         };
         self.has_answers |= answer.is_some();
-        self.outcomes.add(key, latency.unwrap_or_default(), answer);
-        let is_timeout = is_abandoned && self.counts.is_timeout(latency.unwrap_or_default());
-        let Some(has_failed) = answer.or(is_timeout.then_some(true)) else {
-            return self.counts.add(None, false);
+        self.outcomes.add(key, waited, answer);
+
+        let end = match ending {
+            Ending::Answered { has_failed } => RequestEnd::of_answer(has_failed),
+            Ending::Dropped if !self.has_answers => return self.counts.add(RequestEnd::Answered, None),
+            Ending::Abandoned | Ending::Dropped if latency.is_some() => RequestEnd::Abandoned,
+            // A cancelled stream and a broken upload are neither successes nor failures.
+            Ending::Abandoned | Ending::Dropped | Ending::Excused => return,
         };
-        self.counts.add(latency, has_failed);
-        if has_failed {
-            let detail = if is_timeout {
-                "clients give up before the service responds"
-            } else {
-                "the service fails every request"
-            };
-            obstacles.on_request_failed(&account.shard, key, began.unwrap_or(now), now, detail);
-        } else {
-            obstacles.on_request_served(&account.shard, key, now);
-        }
+        self.counts.add(end, latency);
+
+        let detail = match end {
+            RequestEnd::Answered => return obstacles.on_request_served(&account.shard, key, now),
+            RequestEnd::Abandoned if waited <= HANGING_MIN => return,
+            RequestEnd::Abandoned => "clients give up before the service responds",
+            _ => "the service fails every request",
+        };
+        obstacles.on_request_failed(&account.shard, key, now - waited, now, detail);
     }
 
     pub fn review_backlog(&self, obstacles: &mut Obstacles, now: Instant) {

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 
 use super::Serving;
 use crate::peer::{
-    ShardKey,
+    RequestEnd, ShardKey,
     core::Core,
     obstacles::{Obstacles, Subject},
 };
@@ -15,12 +15,18 @@ use crate::peer::{
 impl Serving {
     /// Counts a request that has no [`Work`](super::Work). It adds no load.
     pub fn count_request(&self, latency: Duration, has_failed: bool) {
-        self.table.read().ledger.lock().counts.add(Some(latency), has_failed);
+        let end = RequestEnd::of_answer(has_failed);
+        self.table.read().ledger.lock().counts.add(end, Some(latency));
     }
 
     /// Counts a request that reached no owner as failed.
     pub fn count_undelivered(&self) {
-        self.table.read().ledger.lock().counts.add(None, true);
+        self.count_end(RequestEnd::Undelivered);
+    }
+
+    /// Counts a request that has ended before it had a [`Work`](super::Work), such as one that was refused.
+    pub fn count_end(&self, end: RequestEnd) {
+        self.table.read().ledger.lock().counts.add(end, None);
     }
 
     /// Records a failed attempt to connect to another peer. `why` must contain no key.
@@ -72,7 +78,7 @@ impl Serving {
     }
 
     /// Returns a heartbeat's obstacles. They cover every shard that the peer should serve and does not.
-    pub(super) fn report_obstacles(&self, core: &Core, seen_revision: u64) -> Vec<Obstacle> {
+    pub(super) fn report_obstacles(&self, core: &Core) -> Vec<Obstacle> {
         let detail = match core.may_start() {
             true => "an earlier request, stop or preparation is still running",
             false => "it waits for a lease or a current view",
@@ -88,7 +94,6 @@ impl Serving {
                 // It has never served. One obstacle of all shards also outlasts their splits.
                 obstacles.begin(Subject::Service(Kind::Starting), now, detail);
             }
-            obstacles.seen_revision = seen_revision;
             obstacles.report(now)
         })
     }

@@ -7,6 +7,7 @@ use proto::v1::{HeartbeatRequest, obstacle::Kind};
 use statemachine_rules::{is_planted, range::HashRange};
 use tokio::{sync::watch, time::Instant};
 
+use super::stops::Stops;
 use crate::{
     clock::LeaseInstant,
     peer::{
@@ -46,6 +47,7 @@ pub(super) struct Table {
     /// Locked after `ledger`.
     pub(super) obstacles: Mutex<Obstacles>,
     pub(super) failures: Failures,
+    pub(super) stops: Stops,
 }
 
 pub(super) struct Entry {

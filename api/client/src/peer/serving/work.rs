@@ -42,12 +42,12 @@ impl Work {
 
     /// Records that the client has given up before the response.
     ///
-    /// That is a failure if it waited for over 0.5 s, unless it looks like a cancelled long poll. A stream's end is none.
+    /// That counts as a failure, unless the request has [become a stream](Work::becomes_stream), as a long poll should.
     pub fn abandoned(&mut self) {
         self.end_wait(Ending::Abandoned);
     }
 
-    /// Records that the client is the reason for the missing response, as after a broken upload.
+    /// Records that the client is the reason for the missing response, as after a broken upload. It is not counted.
     pub fn excuse(&mut self) {
         self.end_wait(Ending::Excused);
     }

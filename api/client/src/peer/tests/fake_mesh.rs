@@ -122,8 +122,9 @@ impl Registrar for FakeMesh {
             id: "a".to_owned(),
             secret: "".into(),
             wire: Arc::new(self.clone()),
-            leave: Box::new(move |crashed| {
-                mesh.state().has_crashed = crashed;
+            client: None,
+            leave: Box::new(move |crash| {
+                mesh.state().has_crashed = crash.is_some();
                 mesh.state().log.push("leave".to_owned());
                 Box::pin(ready(result(mesh.state().leave_error)))
             }),

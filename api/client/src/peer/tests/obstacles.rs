@@ -11,7 +11,7 @@ use crate::{
     Peer,
     context::Environment,
     peer::{
-        Blocker, Drain, DrainGuard, Lease, Member, Shard, StopReason, Work,
+        Blocker, Drain, DrainGuard, Lease, Member, RequestEnd, Shard, StopReason, Work,
         obstacles::{Obstacles, Subject},
     },
 };
@@ -62,16 +62,9 @@ async fn lost_lease_has_a_cause_and_is_repeated_after_its_end() {
     sleep(s(69) + s(3) / 4).await;
     let lease = member.serving().lease();
     assert!(matches!(lease, Lease::Lost { age, cause } if age.as_secs() == 60 && cause.contains("control plane")));
-    let seen = mesh.state().last_heartbeat.seen_revision;
-    mesh.show(is(seen + 1, shard("b", 2)));
     mesh.state().heartbeat_error = None;
     sleep(s(9)).await;
     assert_eq!(reported(&mesh), "NoLease [] lasted 60");
-    let heartbeat = mesh.state().last_heartbeat.clone();
-    assert_eq!(
-        (heartbeat.obstacles[0].seen_revision, heartbeat.seen_revision),
-        (seen, seen + 1)
-    );
     sleep(s(5)).await;
     member.stop().await.unwrap();
     assert_eq!(
@@ -194,26 +187,56 @@ async fn long_polls_quiet_streams_and_broken_uploads_are_no_obstacle() {
         assert_eq!(reported(&mesh), "");
     }
     answer(polls, false);
-    for _ in 0..4 {
-        let _cancelled_polls = begin(&member, 1, 20);
-        sleep(s(5)).await;
-    }
-    assert_eq!((reported(&mesh), counts(&mesh).failed), (String::new(), 0));
+    sleep(s(1)).await;
+    assert_eq!((counts(&mesh).ended, counts(&mesh).failed), (20 + 30 * 5, 0));
 }
 
 #[tokio::test(start_paused = true)]
-async fn one_slow_success_does_not_hide_that_two_keys_time_out() {
+async fn no_slow_success_excuses_a_client_that_gives_up() {
     let (mesh, member) = owner().await;
-    let slow = begin(&member, 0, 1);
-    sleep(s(5)).await;
-    answer(slow, false);
     for _ in 0..10 {
-        let _abandoned = [begin(&member, 0, 1), begin(&member, 1, 1)];
+        let mut patient = begin(&member, 0, 4);
+        let mut impatient = patient.split_off(1);
+        sleep(s(1)).await;
+        impatient.iter_mut().for_each(Work::abandoned);
+        sleep(s(1)).await;
+        answer(patient, false);
+    }
+    sleep(s(1)).await;
+
+    let counts = counts(&mesh);
+    assert_eq!((counts.ended, counts.failed, counts.abandoned), (40, 30, 30));
+}
+
+#[tokio::test(start_paused = true)]
+async fn cancelled_stream_is_not_counted() {
+    let (mesh, member) = owner().await;
+    for mut poll in begin(&member, 0, 5) {
+        poll.becomes_stream();
+        sleep(s(1)).await;
+        poll.abandoned();
+    }
+    sleep(s(1)).await;
+
+    assert_eq!(mesh.state().last_heartbeat.requests, None);
+}
+
+#[tokio::test(start_paused = true)]
+async fn clients_that_leave_at_once_and_refusals_are_counted_but_prove_no_outage() {
+    let (mesh, member) = owner().await;
+    for _ in 0..8 {
+        for shard in [0, 1] {
+            begin(&member, shard, 2).iter_mut().for_each(Work::abandoned);
+        }
+        member.serving().count_end(RequestEnd::Overloaded);
+        member.serving().count_end(RequestEnd::Keyless);
         sleep(s(1)).await;
     }
-    sleep(s(2)).await;
-    assert_eq!(counts(&mesh).failed, 15);
-    assert!(reported(&mesh).starts_with("Failing [] for"), "{}", reported(&mesh));
+
+    let counts = counts(&mesh);
+    assert_eq!((counts.abandoned, counts.overloaded, counts.keyless), (32, 8, 8));
+    assert_eq!((counts.ended, counts.failed), (40, 40));
+    assert_eq!(reported(&mesh), "");
 }
 
 #[tokio::test(start_paused = true)]

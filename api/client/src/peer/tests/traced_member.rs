@@ -130,7 +130,7 @@ impl Registrar for Script {
             return pending().boxed();
         }
         let script = self.clone();
-        let leave = Box::new(move |_: bool| -> BoxFuture<'static, Result<()>> {
+        let leave = Box::new(move |_: Option<String>| -> BoxFuture<'static, Result<()>> {
             script.log("leave".to_owned());
             Box::pin(async { Ok(()) })
         });
@@ -140,6 +140,7 @@ impl Registrar for Script {
                 id,
                 secret: "".into(),
                 wire,
+                client: None,
                 leave,
             })
         })

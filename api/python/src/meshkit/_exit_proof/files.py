@@ -1,4 +1,8 @@
-"""Proof files and their folder. A file is written once, by one process, and its name is never used again."""
+"""Proof files and their folder. Only one process writes a file, and its name is never used again.
+
+The list of endpoints comes first, and spaces pad it to a fixed size. So the process can replace the list with one
+write, which does not touch the lock. A reader waits for the lock, and therefore never sees that write in progress.
+"""
 
 from __future__ import annotations
 
@@ -6,6 +10,7 @@ import json
 import mmap
 import os
 import stat
+import sys
 from contextlib import suppress
 from pathlib import Path
 from typing import NamedTuple
@@ -18,6 +23,8 @@ from meshkit._errors import MeshError
 SENTINEL_LOCK = "sentinel.lock"
 _VERSION = 1
 _BYTES_MAX = 64 * 1024
+# The size of the file's head, which has the endpoints. It is one page, so a kill cannot cut its write short.
+_HEAD_BYTES = 4096
 
 
 class Identity(NamedTuple):
@@ -35,7 +42,7 @@ class Identity(NamedTuple):
 
 def create_folder() -> Path:
     """Creates the folder that MESH_RUN_DIR names, or else the user's own one."""
-    if not hasattr(os, "memfd_create"):
+    if sys.platform != "linux":
         raise OSError("it needs Linux")
     named = os.environ.get("MESH_RUN_DIR")
     folder = Path(named or f"/tmp/meshkit-{os.geteuid()}").absolute()
@@ -74,16 +81,27 @@ def _lock_id(descriptor: int) -> dict[str, object]:
     return {"version": _VERSION, "boot_id": boot_id, "device": found.st_dev, "inode": found.st_ino}
 
 
+def _head(endpoints: list[str]) -> bytes:
+    """Returns the first bytes of a file: the opening brace, and as many of the endpoints as fit."""
+    while len(head := f'{{"endpoints":{json.dumps(endpoints)},'.encode()) > _HEAD_BYTES:
+        endpoints = endpoints[:-1]
+    return head.ljust(_HEAD_BYTES)
+
+
 class Held:
     """A proof file that this process has locked. Only `release` or the end of the process frees the lock."""
 
     def __init__(self, path: Path, identity: Identity) -> None:
         """Writes a new file. It gets its name only once it is locked and whole."""
         self._path, draft = path, path.with_suffix(".draft")
+        self._endpoints = identity.endpoints
         self._descriptor = open_own(draft, os.O_CREAT | os.O_EXCL)
         try:
             lock(self._descriptor, wait=True)
-            os.write(self._descriptor, json.dumps(_lock_id(self._descriptor) | identity._asdict()).encode())
+            content = _lock_id(self._descriptor) | identity._asdict()
+            # The head has the endpoints and the opening brace already.
+            del content["endpoints"]
+            os.write(self._descriptor, _head(identity.endpoints) + json.dumps(content).encode()[1:])
             # The mapping keeps the lock even if the program closes all its descriptors.
             self._mapping = mmap.mmap(self._descriptor, 0, access=mmap.ACCESS_READ)
             draft.rename(path)
@@ -92,6 +110,19 @@ class Held:
             draft.unlink(missing_ok=True)
             raise
         _held.add(self)
+
+    def set_endpoints(self, endpoints: list[str]) -> None:
+        """Replaces the endpoints in the file, if they have changed."""
+        if endpoints == self._endpoints:
+            return
+
+        # The program may have closed the first descriptor, whose number may belong to another file by now.
+        descriptor = open_own(self._path)
+        try:
+            os.pwrite(descriptor, _head(endpoints), 0)
+        finally:
+            os.close(descriptor)
+        self._endpoints = endpoints
 
     def release(self) -> None:
         with suppress(OSError):

@@ -21,6 +21,8 @@ from meshkit._tasks import cancel
 # The time that a successor has between its report and its join.
 _SUCCESSOR_KEEP_FOR_S = 2
 _SENTINEL_CHECK_S = 1
+# The interval between checks that the file names the nodes that the peer knows.
+_ENDPOINTS_CHECK_S = 1
 # The pause after a sentinel could not run.
 _SENTINEL_RETRY_S = 60
 _log = logging.getLogger("meshkit")
@@ -32,11 +34,12 @@ class Holder:
     def __init__(self, client: AsyncClient, restart_wait: float) -> None:
         self._client = client
         self._context = client._session.context
+        self._table = client._session.directory.table
         self._restart_wait = restart_wait
         # The start of the file names of this process and its predecessors.
         self._prefix = ""
         self._held: files.Held | None = None
-        self._keeper: asyncio.Task[None] | None = None
+        self._tasks: list[asyncio.Task[None]] = []
         self._sentinel: subprocess.Popen[bytes] | None = None
         self._folder: Path | None = None
         try:
@@ -72,13 +75,14 @@ class Holder:
         if self._held or not self._folder:
             return
         ca = os.path.abspath(self._context.ca) if self._context.ca else None
-        identity = files.Identity(peer, secret, list(self._context.endpoints), ca, round(self._restart_wait * 1000))
+        identity = files.Identity(peer, secret, self._table.known_endpoints(), ca, round(self._restart_wait * 1000))
         try:
             self._held = files.Held(self._folder / f"{self._prefix}-{os.urandom(8).hex()}.proof", identity)
         except OSError as error:
             _warn(error)
         else:
-            self._keeper = asyncio.Task(self._keep_sentinel(self._folder))
+            self._tasks.append(asyncio.Task(self._keep_sentinel(self._folder)))
+            self._tasks.append(asyncio.Task(self._keep_endpoints_current()))
 
     def release(self) -> None:
         """Removes the file. Call it only after all work on the peer's shards has ended."""
@@ -87,9 +91,20 @@ class Holder:
         self._held = None
 
     async def close(self) -> None:
-        """Ends the checks for a sentinel. A file that was not released stays locked."""
-        if self._keeper:
-            await cancel(self._keeper)
+        """Ends the background checks. A file that was not released stays locked."""
+        await cancel(*self._tasks)
+
+    async def _keep_endpoints_current(self) -> None:
+        """Writes the nodes that the peer learns of into its file, until that is released.
+
+        The sentinel knows no others, and the configured ones may be gone after a failover or a replacement of nodes.
+        """
+        while self._held:
+            try:
+                self._held.set_endpoints(self._table.known_endpoints())
+            except OSError as error:
+                _log.debug("cannot update the endpoints in the exit proof: %s", error)
+            await asyncio.sleep(_ENDPOINTS_CHECK_S)
 
     async def _keep_sentinel(self, folder: Path) -> None:
         level = logging.WARNING

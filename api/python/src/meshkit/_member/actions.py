@@ -50,6 +50,13 @@ class Stop:
 
 
 @dataclass(frozen=True)
+class Renew:
+    """Gives a served shard the token of a new mesh epoch, without a stop."""
+
+    start: Start
+
+
+@dataclass(frozen=True)
 class Resize:
     """Replaces served shards by others with the same hashes. Both sides are in order of their ranges."""
 
@@ -76,4 +83,4 @@ class Acknowledge:
     failed: bool
 
 
-Action = Heartbeat | RestartWatch | Prepare | Abandon | Start | Stop | Resize | Standby | Acknowledge
+Action = Heartbeat | RestartWatch | Prepare | Abandon | Start | Stop | Renew | Resize | Standby | Acknowledge

@@ -128,6 +128,21 @@ class Callbacks:
 
         self._order.enqueue([shard], job)
 
+    def renew(self, order: Start) -> None:
+        """Changes a served shard's token. No listener needs to know, so running work goes on."""
+        assert self.swaps
+        shard = order.shard
+
+        async def publish() -> None:
+            self._publish(order)
+
+        self._orders[shard] = order
+        if shard.key in self._claims:
+            self._claims.renew(shard.key, order.token)
+        else:
+            # The shard's start is still queued, and no longer publishes its own order.
+            self._order.enqueue([shard], publish)
+
     def resize(self, order: Resize) -> None:
         """Replaces served shards by others with the same keys."""
         is_swap = self.swaps and all(old.shard.key in self._claims for old in order.old)
@@ -181,8 +196,8 @@ class Callbacks:
     def _withdraw(self, shard: Span, *, is_resized: bool = False) -> Releases:
         """Withdraws a shard's order, and refuses further claims."""
         del self._orders[shard]
-        for kind in (v1.Obstacle.STARTING, v1.Obstacle.FAILING):
-            self._claims.obstacles.end(Subject(kind, shard.key))
+        self._claims.obstacles.end(Subject(v1.Obstacle.STARTING, shard.key))
+        self._claims.streaks.end(Subject(v1.Obstacle.FAILING, shard.key))
         self.failures.remove(shard)
         if unwanted := self._unwanted.pop(shard, None):
             unwanted.set_result(is_resized)
@@ -269,9 +284,13 @@ class Callbacks:
         """Ends the peer if a claim is held for too long from now, even behind a slow call. That cancels all waits."""
 
         async def limit() -> None:
-            if (await asyncio.wait(released, timeout=self._timeout))[1]:
+            while (await asyncio.wait(released, timeout=self._timeout))[1]:
+                # Nothing waits for such a shard, whereas the peer's end would interrupt all its other shards.
+                if self.drainer and self.drainer.is_finishing(shard):
+                    continue
                 detail = f"cannot {verb} shard {shard}: a claim is still held after {self._timeout:g} s"
                 self._fail(MeshError("deadline_exceeded", detail, "end requests sooner, or raise listener_timeout"))
+                return
 
         if released:
             self.tasks.spawn(limit())

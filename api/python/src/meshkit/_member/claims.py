@@ -21,6 +21,7 @@ from meshkit._member.meter import Counter, Meter
 from meshkit._member.model import Claim, ReadClaim, Shard, ShardKey
 from meshkit._member.obstacles import Obstacles
 from meshkit._member.ranges import RangeMap, Span
+from meshkit._member.streaks import Streaks
 from meshkit._member.work import Ledger
 from meshkit._token import Token
 
@@ -110,7 +111,8 @@ class ClaimTable:
         self._meter = Meter(clock)
         self.obstacles = Obstacles(clock)
         self.lease = LeaseMonitor(clock, self.obstacles)
-        self.ledger = Ledger(clock, self.obstacles, self.record)
+        self.streaks = Streaks(clock, self.obstacles)
+        self.ledger = Ledger(clock, self.streaks, self.record)
 
     def __contains__(self, key: ShardKey) -> bool:
         return key in self._entries
@@ -138,6 +140,12 @@ class ClaimTable:
         entry.on_release = partial(loop.call_soon_threadsafe, check)
         check()
         return set() if released.done() else {released}
+
+    def renew(self, key: ShardKey, token: Token) -> None:
+        """Gives further claims on a served shard another token. The held ones stay."""
+        entry = self._entries[key]
+        assert entry.claim, "a reader has no token"
+        entry.claim = Claim(entry.shard.public, token, False)
 
     def swap(self, old: Iterable[Start], new: Iterable[Start]) -> Releases:
         """Replaces shards by others with the same keys. No claim is refused meanwhile."""

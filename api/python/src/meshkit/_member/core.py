@@ -51,9 +51,9 @@ class _Lease(NamedTuple):
 
 
 class Core:
-    def __init__(self, peer: str, resizes: bool = False, deferring: str | None = None) -> None:
+    def __init__(self, peer: str, resizes: bool = False, deferring: str | None = None, renews: bool = False) -> None:
         """With `resizes`, a split or merge replaces served shards in one action. Otherwise they stop and start."""
-        self.shards = Reconciler(deferring)
+        self.shards = Reconciler(deferring, renews)
         self._resizes = resizes
         self._may_resize = False
         self.phase = Phase.RUNNING
@@ -85,6 +85,10 @@ class Core:
     def lease_epoch(self) -> int:
         """Returns the epoch of the lease under which the peer serves; 0 without one."""
         return self._kept.epoch if self._kept and self.shards.gate.is_confirmed else 0
+
+    def seen_epoch(self) -> int:
+        """Returns the epoch of the view; 0 without one."""
+        return (self.view_position or Position()).epoch
 
     def condition(self) -> v1.Presence.Condition | None:
         """Returns the condition that heartbeats must carry while the peer stops."""
@@ -134,7 +138,7 @@ class Core:
         left = (self.lease_until() or 0) - now
         self._heartbeat_at = now + (_RETRY_URGENT_MS if 0 < left <= _LEASE_SHORT_MS else RETRY_MS)
         # A stopping peer waits for a leader only while it can still serve a shard.
-        stranded = self.phase in _HANDING_OVER and not (left > 0 and self.shards.has_shards())
+        stranded = self.phase in _HANDING_OVER and not (left > 0 and self.shards.has_work())
         if stranded or self.phase is Phase.HAND_OVER_UNSUPPORTED:
             self.leave(now)
 
@@ -204,7 +208,7 @@ class Core:
 
     def settle(self, now: float) -> list[Action]:
         accepted = self.phase is Phase.HAND_OVER_ACCEPTED and self._view_reached(self._hand_over_position)
-        if accepted and not self.shards.has_shards():
+        if accepted and not self.shards.has_work():
             self.leave(now)
         actions: list[Action] = []
         if self._heartbeat_at is not None and self._heartbeat_at <= now:

@@ -34,6 +34,12 @@ class Drainer(Protocol):
     def on_withdrawn(self, shard: Span, reason: StopReason | None) -> asyncio.Future[None]:
         """Returns a future that resolves once the work on the shard's keys has ended. A reader has no `reason`."""
 
+    def review_lost(self, may_finish: Callable[[Span], bool]) -> None:
+        """Runs after each event. The work on a lost shard may take its time until `may_finish` returns false for it."""
+
+    def is_finishing(self, shard: Span) -> bool:
+        """Returns true while the work on a lost shard may take its time."""
+
     def blockers(self, served: Iterable[Span]) -> Iterator[Blocker]:
         """Yields one for each of these shards that is being drained."""
 

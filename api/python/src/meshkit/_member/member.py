@@ -47,7 +47,7 @@ class JoinOptions(TypedDict, total=False):
     stop_within: float
     """Seconds that `stop` may spend on the hand-over; 25 by default."""
     lease: float | None
-    """Asks for this lease in seconds, up to `presence.lease`. With a short one, a hung process is replaced sooner."""
+    """Asks for this lease in seconds, up to the namespace's. With a short one, a hung process is replaced sooner."""
     exit_proof: bool
     """If false, no proof file is written and no sentinel starts. After a crash, the shards then wait for the lease."""
     restart_wait: float

@@ -1,37 +1,33 @@
-"""The things that keep clients from keys or delay a move, as heartbeats report them. Only the event loop may use it."""
+"""The things that keep clients from keys or delay a move, as heartbeats report them. Only the event loop may use it.
+
+An obstacle has a `Subject`, and passes through these states:
+
+    begin --> open --end--> ended --a leader has had it for 10 s--> forgotten
+
+Heartbeats report the open and the ended ones, so a leader also learns of those that it has missed.
+The peer begins and ends most obstacles itself, as when it loses its lease. `streaks` infers the others from requests.
+"""
 
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from typing import NamedTuple
 
 from meshkit import v1
 from meshkit._clock import Clock, duration
 from meshkit._member.model import ShardKey
 
-_REPORTED_MAX = 16
-_SHARDS_MAX = 1024
+_ENTRIES_MAX = 16
+_SHARDS_PER_ENTRY_MAX = 1024
 _DETAIL_CHARS_MAX = 200
-# The most streaks, and the most ended obstacles.
-_KEPT_MAX = 4096
+_ENDED_MAX = 4096
 # A shorter obstacle is not reported. Shards whose times differ by less share an entry.
-_RESOLUTION_S = 1
+RESOLUTION_S = 1
 # An ended obstacle is repeated for this long after a leader has received it, so that it survives an election.
 _REPEATED_FOR_S = 10
-# The rest of a longer time between two answered heartbeats does not count for that. It may have had no leader.
+# A longer time between two answered heartbeats may have had no leader, so its rest does not count as repetition.
 DELIVERY_GAP_MAX_S = 2
-# A streak ends if it has no further failure in this time.
-_STREAK_GAP_MAX_S = 10
-# Failed requests are an obstacle only if they span this time and this many keys.
-_FAILING_SPAN_MIN_S = 2
-_FAILING_KEYS_MIN = 3
-# One shard of many, or two keys, have a shorter streak by chance.
-_LONG_STREAK = 10
-# One key's failures, or waits without any failure, are an obstacle only after this time.
-_DOUBT_AFTER_S = 5
-_KEY_STREAK = 3
 
 
 class Subject(NamedTuple):
@@ -43,74 +39,102 @@ class Subject(NamedTuple):
     hash: int | None = None
 
     @property
-    def rank(self) -> int:
-        """Is 0 if it affects all shards, and 2 for one key. At a limit, the highest rank gives way first."""
-        return bool(self.shard or self.peer) + (self.hash is not None)
+    def namespace(self) -> str:
+        return self.shard[0] if self.shard else ""
+
+    @property
+    def shard_numbers(self) -> list[int]:
+        return [self.shard[1]] if self.shard else []
+
+    @property
+    def narrowness(self) -> int:
+        """Is 0 for all shards, 1 for one shard or peer, and 2 for one key. At a limit, the narrowest gives way first."""
+        if self.hash is not None:
+            return 2
+        return 1 if self.shard or self.peer else 0
 
 
 LEASE = Subject(v1.Obstacle.NO_LEASE)
 FIRST_START = Subject(v1.Obstacle.STARTING)
-_REQUESTS = Subject(v1.Obstacle.FAILING)
-_STALL = Subject(v1.Obstacle.STALLED)
+STALL = Subject(v1.Obstacle.STALLED)
 
 
 @dataclass
 class _Episode:
+    """One occurrence of an obstacle."""
+
     subject: Subject
     since: float
-    seen_revision: int
     detail: str = ""
     until: float = math.inf
     delivered_at: float = math.inf
     """The time of the first answered heartbeat after its end."""
 
-    def coincides_with(self, other: _Episode) -> bool:
-        pairs = ((self.since, other.since), (self.until, other.until))
-        return all(mine == theirs or abs(mine - theirs) < _RESOLUTION_S for mine, theirs in pairs)
+
+class _Entry:
+    """An entry of a heartbeat, and the episode whose times it has."""
+
+    def __init__(self, first: _Episode, now: float) -> None:
+        self._first = first
+        self.message = v1.Obstacle(
+            kind=first.subject.kind,
+            namespace=first.subject.namespace,
+            shards=first.subject.shard_numbers,
+            peer=first.subject.peer,
+            age=duration(now - first.since),
+            lasted=duration(first.until - first.since) if first.until <= now else None,
+            detail=first.detail,
+        )
+
+    def can_take(self, episode: _Episode) -> bool:
+        """Returns true if an obstacle differs from this entry only in its shard."""
+        return (
+            self.message.kind == episode.subject.kind
+            and self.message.namespace == episode.subject.namespace
+            and self.message.peer == episode.subject.peer
+            and len(self.message.shards) < _SHARDS_PER_ENTRY_MAX
+            and _are_close(self._first.since, episode.since)
+            and _are_close(self._first.until, episode.until)
+        )
 
 
-@dataclass
-class _Streak:
-    """Failures without a success between them."""
-
-    since: float
-    """The start of the attempt that failed first."""
-    first: float
-    last: float = 0
-    failures: int = 0
-    # The first few keys and shards.
-    keys: set[int] = field(default_factory=set)
-    shards: set[ShardKey] = field(default_factory=set)
+def _are_close(one: float, other: float) -> bool:
+    # Both may be infinite.
+    return one == other or abs(one - other) < RESOLUTION_S
 
 
 class Obstacles:
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
         self._open: dict[Subject, _Episode] = {}
+        # In the order in which they ended.
         self._ended: list[_Episode] = []
-        self._streaks: dict[Subject, _Streak] = {}
-        self._has_failed = False
-        self._last_success = -math.inf
         self._last_delivery = clock()
         self._waiting: set[ShardKey] = set()
-        self.seen_revision = 0
-        """That of the last heartbeat, answered or not."""
+        self.has_failed = False
+        """True once the peer leaves because of a failure. `STALL` then lasts to its end."""
 
     def begin(self, subject: Subject, detail: str = "", since: float = math.inf) -> None:
         """Begins an obstacle, by default now. One that has begun only gets the new detail."""
-        episode = self._open.setdefault(subject, _Episode(subject, min(since, self._clock()), self.seen_revision))
+        episode = self._open.setdefault(subject, _Episode(subject, min(since, self._clock())))
         episode.detail = detail[:_DETAIL_CHARS_MAX]
 
     def end(self, subject: Subject, at: float = math.inf) -> None:
-        self._streaks.pop(subject, None)
-        if episode := self._open.pop(subject, None):
-            episode.until = min(at, self._clock())
-            if episode.until >= episode.since + _RESOLUTION_S:
-                if len(self._ended) == _KEPT_MAX:
-                    del self._ended[next((i for i, one in enumerate(self._ended) if one.subject.rank), 0)]
-                self._ended.append(episode)
+        """Ends an obstacle, by default now."""
+        if (episode := self._open.pop(subject, None)) is None:
+            return
+        episode.until = min(at, self._clock())
+        if episode.until < episode.since + RESOLUTION_S:
+            return
+
+        # An obstacle of all shards is the last to give way.
+        if len(self._ended) == _ENDED_MAX:
+            narrow = (index for index, ended in enumerate(self._ended) if ended.subject.narrowness)
+            del self._ended[next(narrow, 0)]
+        self._ended.append(episode)
 
     def since(self, subject: Subject) -> float | None:
+        """Returns the start of an obstacle, if it lasts."""
         return self._open[subject].since if subject in self._open else None
 
     def set_waiting(self, shards: set[ShardKey], detail: str) -> None:
@@ -127,117 +151,43 @@ class Obstacles:
 
     def on_pause(self, since: float) -> None:
         """Records that the event loop has not run until now. A leader notices that only if there was one."""
-        self.begin(_STALL, "its process was paused, or its event loop was blocked", since)
-        self.end(_STALL)
+        self.begin(STALL, "its process was paused, or its event loop was blocked", since)
+        self.end(STALL)
 
     def on_failure(self, reason: str) -> None:
         """Tells the leader why the peer leaves. The stop may take long."""
-        self._has_failed = True
-        self.begin(_STALL, reason)
-
-    def on_request_served(self, shard: ShardKey, key: int, now: float) -> None:
-        self._last_success = now
-        if self._streaks:
-            self.end(_REQUESTS)
-            self.end(Subject(v1.Obstacle.FAILING, shard))
-            self.end(Subject(v1.Obstacle.KEY_FAILING, shard, hash=key))
-
-    def review_backlog(self, waiting: Iterable[tuple[int, float]], slowest: float) -> None:
-        """Notices a service that answers nothing, although its clients do not give up.
-
-        `waiting` has the key and the start of each request, oldest first. Successes have lately taken up to `slowest`.
-        """
-        success, limit = self._last_success, self._clock() - _DOUBT_AFTER_S - slowest
-        # A request that has outlasted a success is a long poll.
-        overdue = [one for one in waiting if success - _RESOLUTION_S <= one[1] <= limit] if success <= limit else []
-        if (
-            len({key for key, _ in overdue}) >= _FAILING_KEYS_MIN
-            # The first requests of a process may be long polls too, but those reconnect all at once.
-            and (success > -math.inf or overdue[-1][1] >= overdue[0][1] + _FAILING_SPAN_MIN_S)
-            and _REQUESTS not in self._open
-        ):
-            self.begin(_STALL, "requests wait, and none succeeds", max(overdue[0][1], success))
-        elif not self._has_failed:
-            self.end(_STALL)
-
-    def on_request_failed(self, shard: ShardKey, key: int, began: float, detail: str) -> None:
-        for subject in (_REQUESTS, Subject(v1.Obstacle.FAILING, shard)):
-            streak = self._extend_streak(subject, max(began, self._last_success))
-            if len(streak.keys) < _FAILING_KEYS_MIN:
-                streak.keys.add(key)
-            if len(streak.shards) < 2:
-                streak.shards.add(shard)
-            is_long = streak.failures >= _LONG_STREAK
-            is_broad = len(streak.shards) > 1 or (subject.rank and is_long)
-            keys_min = _FAILING_KEYS_MIN - is_long
-            if is_broad and len(streak.keys) >= keys_min and streak.last >= streak.first + _FAILING_SPAN_MIN_S:
-                if subject not in self._open:
-                    self.begin(subject, detail, streak.since)
-                # An obstacle of all shards needs none for each.
-                return
-        streak = self._extend_streak(subject := Subject(v1.Obstacle.KEY_FAILING, shard, hash=key), began)
-        due = max(streak.since + _DOUBT_AFTER_S, streak.first + _FAILING_SPAN_MIN_S)
-        if streak.failures >= _KEY_STREAK and streak.last >= due:
-            self.begin(subject, f"no request succeeds for the key with the hash {key:016x}", streak.since)
-
-    def on_peer_reached(self, peer: str) -> None:
-        if self._streaks:
-            self.end(Subject(v1.Obstacle.UNREACHABLE, peer=peer))
-
-    def on_peer_unreachable(self, peer: str, detail: str) -> None:
-        streak = self._extend_streak(subject := Subject(v1.Obstacle.UNREACHABLE, peer=peer), self._clock())
-        if streak.last >= streak.since + _RESOLUTION_S and subject not in self._open:
-            self.begin(subject, detail, streak.since)
+        self.has_failed = True
+        self.begin(STALL, reason)
 
     def on_delivered(self, sent: float) -> None:
-        """Records that a leader has answered the heartbeat of the time `sent`."""
-        excess, self._last_delivery = max(sent - self._last_delivery - DELIVERY_GAP_MAX_S, 0), sent
+        """Records that a leader has answered the heartbeat of the time `sent`, and forgets what was repeated long enough."""
+        leaderless = max(sent - self._last_delivery - DELIVERY_GAP_MAX_S, 0)
+        self._last_delivery = sent
+
         for episode in self._ended:
             if episode.until <= sent:
-                episode.delivered_at = min(episode.delivered_at + excess, sent)
+                episode.delivered_at = min(episode.delivered_at + leaderless, sent)
         self._ended = [one for one in self._ended if sent < one.delivered_at + _REPEATED_FOR_S]
 
     def report(self) -> list[v1.Obstacle]:
         """Returns the entries of a heartbeat. Those for all shards come first, then those that last, then the oldest."""
         now = self._clock()
-        for subject, streak in list(self._streaks.items()):
-            if now > streak.last + _STREAK_GAP_MAX_S:
-                self.end(subject, streak.last)
         episodes = [one for one in self._open.values() if self._is_due(one, now)] + self._ended
-        entries: list[tuple[_Episode, v1.Obstacle]] = []
-        for episode in sorted(episodes, key=lambda one: (one.subject.rank, one.until <= now, one.since)):
-            kind, shard, peer, _ = episode.subject
-            namespace, numbers = (shard[0], [shard[1]]) if shard else ("", [])
-            for first, entry in entries:
-                is_alike = (entry.kind, entry.namespace, entry.peer) == (kind, namespace, peer)
-                if is_alike and len(entry.shards) < _SHARDS_MAX and first.coincides_with(episode):
-                    entry.shards.extend(numbers)
-                    break
-            else:
-                if len(entries) < _REPORTED_MAX:
-                    entry = v1.Obstacle(
-                        kind=kind,
-                        namespace=namespace,
-                        shards=numbers,
-                        peer=peer,
-                        age=duration(now - episode.since),
-                        lasted=duration(episode.until - episode.since) if episode.until <= now else None,
-                        detail=episode.detail,
-                        seen_revision=episode.seen_revision,
-                    )
-                    entries.append((episode, entry))
-        return [entry for _, entry in entries]
+        episodes.sort(key=lambda one: (one.subject.narrowness, one.until <= now, one.since))
+
+        entries: list[_Entry] = []
+        for episode in episodes:
+            if shared := next((entry for entry in entries if entry.can_take(episode)), None):
+                shared.message.shards.extend(episode.subject.shard_numbers)
+            elif len(entries) < _ENTRIES_MAX:
+                entries.append(_Entry(episode, now))
+        return [entry.message for entry in entries]
 
     def _is_due(self, episode: _Episode, now: float) -> bool:
-        """A start that follows another obstacle is reported at once, or the outage would seem to have ended."""
-        follows = bool(self._ended) and episode.since < self._ended[-1].until + DELIVERY_GAP_MAX_S
-        return now >= episode.since + _RESOLUTION_S or (follows and episode.subject.kind == v1.Obstacle.STARTING)
+        """Returns true if an open obstacle is reported."""
+        if now >= episode.since + RESOLUTION_S:
+            return True
 
-    def _extend_streak(self, subject: Subject, since: float) -> _Streak:
-        now = self._clock()
-        streak = self._streaks.get(subject) or _Streak(since, now)
-        streak.last = now
-        streak.failures += 1
-        if len(self._streaks) * subject.rank < _KEPT_MAX:
-            self._streaks[subject] = streak
-        return streak
+        # A start that follows another obstacle is reported at once, or the outage would seem to have ended.
+        follows_another = bool(self._ended) and episode.since < self._ended[-1].until + DELIVERY_GAP_MAX_S
+        return episode.subject.kind == v1.Obstacle.STARTING and follows_another

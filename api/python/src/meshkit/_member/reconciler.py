@@ -8,7 +8,7 @@ from functools import partial
 from itertools import pairwise
 from typing import NamedTuple
 
-from meshkit._member.actions import Abandon, Acknowledge, Action, Prepare, Resize, Standby, Start, Stop
+from meshkit._member.actions import Abandon, Acknowledge, Action, Prepare, Renew, Resize, Standby, Start, Stop
 from meshkit._member.model import ShardKey, StopReason
 from meshkit._member.ranges import RangeMap, Span, SpanSet
 from meshkit._member.view import PREPARING, STOPPING, ShardView
@@ -65,9 +65,13 @@ class _Delivery:
 class Reconciler:
     """Looks only at the shards that changed, unless the gate changed. It compares work on shards by range."""
 
-    def __init__(self, deferring: str | None = None) -> None:
-        """In the namespace `deferring`, a move stops a served shard only after `release`."""
+    def __init__(self, deferring: str | None = None, renews: bool = False) -> None:
+        """In the namespace `deferring`, a move stops a served shard only after `release`.
+
+        With `renews`, a new mesh epoch does not restart the shards of that namespace.
+        """
         self._deferring = deferring
+        self._renews = renews
         self.deferred: dict[Span, int] = {}
         self._released: set[Span] = set()
         self.gate = Gate()
@@ -93,6 +97,15 @@ class Reconciler:
 
     def has_shards(self) -> bool:
         return any(view.owned or view.incoming for view in self._view.values())
+
+    def has_work(self) -> bool:
+        """Returns true if the peer still needs its lease. A deferred stop lets requests finish, also without a move."""
+        return self.has_shards() or (self._deferring is not None and not self.is_idle())
+
+    def is_wanted(self, shard: Span) -> bool:
+        """Returns true if this peer should serve, or prepare for, any of the shard's keys."""
+        views = (self._view[successor.key] for successor in self.successors(shard))
+        return any(view.servable or view.incoming for view in views)
 
     def unstarted(self) -> list[ShardView]:
         """Returns the shards that this peer should serve, but has not begun to start."""
@@ -164,7 +177,8 @@ class Reconciler:
         actions = [action for key in keys for action in self._release_replaced(key)]
         if may_resize:
             actions += self._resize(keys)
-        for phase in (self._stop, self._start, self._prepare, partial(self._acknowledge, now), self._follow):
+        acknowledge = partial(self._acknowledge, now)
+        for phase in (self._renew, self._stop, self._start, self._prepare, acknowledge, self._follow):
             actions += [action for key in keys for action in phase(key)]
         self._released.clear()
         return actions
@@ -219,6 +233,19 @@ class Reconciler:
     def _may_succeed(self, shard: Span) -> bool:
         is_used = shard.key in self._working or shard.key in self._preparations or shard.key in self._preparing
         return shard.is_elastic and not is_used and self.gate.is_open and self._view[shard.key].servable
+
+    def _renew(self, key: ShardKey) -> Iterator[Action]:
+        """The same shard epoch proves that no other peer has owned the shard meanwhile."""
+        start = self.serving.get(key)
+        view = self._view.get(key)
+        if not (self._renews and key[0] == self._deferring and self.gate.is_open and start and view and view.owned):
+            return
+
+        renewed = Start(view.shard, view.token_in(self.gate.epoch), view.affinity)
+        is_same_shard = (renewed.shard, renewed.affinity) == (start.shard, start.affinity)
+        if is_same_shard and renewed.token.shard_epoch == start.token.shard_epoch and renewed.token > start.token:
+            self.serving[key] = renewed
+            yield Renew(renewed)
 
     def _stop(self, key: ShardKey) -> Iterator[Action]:
         if not (start := self.serving.get(key)):

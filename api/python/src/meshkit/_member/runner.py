@@ -8,6 +8,7 @@ import logging
 import math
 from collections.abc import Callable
 
+from meshkit import v1
 from meshkit._backoff import Backoff
 from meshkit._errors import MeshError
 from meshkit._member.callbacks import Callbacks
@@ -52,6 +53,11 @@ class Runner:
         self._join_ended = asyncio.Event()
         self._stop_deadline: float | None = None
         self._exiting = self._has_crashed = False
+
+    def set_request_rules(self, namespace: str, rules: v1.RequestRules) -> None:
+        """Makes each further join report how this process reads requests."""
+        self._request.requests_namespace = namespace
+        self._request.requests.CopyFrom(rules)
 
     def start(self) -> asyncio.Task[None]:
         self._invoker.open()

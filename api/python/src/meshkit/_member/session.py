@@ -20,6 +20,7 @@ from meshkit._member.actions import (
     Action,
     Heartbeat,
     Prepare,
+    Renew,
     Resize,
     RestartWatch,
     Standby,
@@ -64,7 +65,8 @@ class SharedState:
 class Session:
     def __init__(self, peer: str, shared: SharedState) -> None:
         self._drainer = shared.callbacks.drainer
-        self.core = Core(peer, shared.callbacks.resizes, self._drainer.namespace if self._drainer else None)
+        deferring = self._drainer.namespace if self._drainer else None
+        self.core = Core(peer, shared.callbacks.resizes, deferring, renews=shared.callbacks.swaps)
         self.has_hand_over_ended = False
         # The deferred moves that heartbeats report as failed stops.
         self._refused_moves: dict[Span, int] = {}
@@ -94,6 +96,8 @@ class Session:
         finally:
             self._shared.callbacks.release_all(StopReason.LEAVING)
             self._announce_deferred({})
+            if self._drainer:
+                self._drainer.review_lost(lambda _: False)
             self._update_blockers(())
             if self._timer:
                 self._timer.cancel()
@@ -126,6 +130,8 @@ class Session:
         for action in sorted(core.settle(self._now()), key=lambda action: isinstance(action, Prepare)):
             self._execute(action)
         self._announce_deferred(core.shards.deferred)
+        if self._drainer:
+            self._drainer.review_lost(self._may_finish)
         gate = core.shards.gate
         until = core.lease_until() if gate.is_confirmed else None
         self._shared.claims.confirmed_until = -math.inf if until is None else self._began + until / 1000
@@ -139,6 +145,10 @@ class Session:
         delay = math.inf if wake_at is None else max(wake_at - self._now(), 1) / 1000
         self._timer = asyncio.get_running_loop().call_later(min(delay, _SETTLE_GAP_MAX_S), self._settle)
         self._shared.changed.set()
+
+    def _may_finish(self, lost: Span) -> bool:
+        """Requests on a lost shard may finish while the lease lasts, unless they delay the shard's return."""
+        return self.core.shards.gate.is_confirmed and not self.core.shards.is_wanted(lost)
 
     def _announce_deferred(self, moves: dict[Span, int]) -> None:
         if self._drainer:
@@ -167,6 +177,7 @@ class Session:
         elif waiting or self.core.view_position is None:
             # It has never served. One obstacle of all shards also outlasts their splits.
             self._obstacles.begin(FIRST_START, _NOT_CONFIRMED)
+        self._shared.claims.streaks.end_quiet()
         return self._obstacles.report()
 
     def _end_deferral(self, shard: Span, is_drained: bool) -> None:
@@ -183,7 +194,8 @@ class Session:
         callbacks = self._shared.callbacks
         match action:
             case Heartbeat():
-                self._tasks.spawn(self._heartbeat(action))
+                # The view may change before the task runs, and the epoch must be that of the action's revision.
+                self._tasks.spawn(self._heartbeat(action, self.core.seen_epoch()))
             case RestartWatch():
                 if self._watch_task:
                     self._watch_task.cancel()
@@ -196,6 +208,8 @@ class Session:
                 callbacks.start(action)
             case Stop():
                 self._stop(action)
+            case Renew():
+                callbacks.renew(action.start)
             case Resize():
                 callbacks.resize(action)
             case Standby():
@@ -250,7 +264,7 @@ class Session:
                 removed = [(shard.namespace, shard.shard) for shard in item.removed]
                 self.core.on_changes(self._now(), item.revision, item.shards, removed)
 
-    async def _heartbeat(self, action: Heartbeat) -> None:
+    async def _heartbeat(self, action: Heartbeat, seen_epoch: int) -> None:
         core, report = self.core, self._shared.report
         self._update_blockers(start.shard for start in core.shards.serving.values())
         request = v1.HeartbeatRequest(
@@ -260,12 +274,12 @@ class Session:
             load=report.load,
             telemetry=report.telemetry,
             seen_revision=action.seen_revision,
+            seen_epoch=seen_epoch,
             lease_epoch=core.lease_epoch(),
             history_mark=self._shared.history_mark,
             failures=self._shared.callbacks.failures.report(core.shards.successors),
             obstacles=self._report_obstacles(),
         )
-        self._obstacles.seen_revision = action.seen_revision
         self._shared.claims.fill_load(request, core.shards.shard_epoch)
         handing_over = request.condition == v1.Presence.HANDING_OVER
         sent = self._now()

@@ -2,8 +2,10 @@
 
 from __future__ import annotations
 
+import asyncio
+import contextlib
 import math
-from collections.abc import AsyncGenerator
+from collections.abc import AsyncGenerator, Iterable
 from time import monotonic
 from typing import Protocol
 
@@ -14,8 +16,10 @@ from meshkit._context import ContextLike
 from meshkit._errors import MeshError
 from meshkit._exit_proof.holder import Holder
 from meshkit._feed import Begun, Broken, Feed, Update, shard_feed
+from meshkit._keys import HashRange, covering_ranges
 from meshkit._member.options import Options
 from meshkit._transport.nodes import Role
+from meshkit._transport.token import bearer
 
 # A later response has lost much of its lease.
 _HEARTBEAT_TIMEOUT_S = 2.0
@@ -24,7 +28,17 @@ _HEARTBEAT_ATTEMPT_S = 1.0
 _SLOW_ATTEMPT_MAX_S = 4.0
 _CROWDED_ATTEMPT_MAX_S = 10.0
 _ACK_TIMEOUT_S = 10.0
+# A silent node must leave time for another.
+_LEAVE_ATTEMPT_S = 1.0
 _CLUSTERS_MAX = 8
+_DETAIL_CHARS_MAX = 200
+_UNSAVED_RANGES_MAX = 256
+_UNSAVED_TIMEOUT_S = 3.0
+# The mesh counts as away once a heartbeat is this late.
+_HEARTBEAT_GAP_S = 4.0
+# The interval between two calls with the service's unchanged credential, and between checks for a new token.
+_PRESENT_INTERVAL_S = 3600.0
+_TOKEN_CHECK_INTERVAL_S = 5.0
 
 
 class Wire(Protocol):
@@ -44,12 +58,16 @@ class Wire(Protocol):
     async def report_crash(self, peer: str, timeout: float) -> None:
         """Replaces `leave` after an uncaught exception, so that the crash brake and the restart wait apply."""
 
+    async def report_unsaved(self, peer: str, namespace: str, ranges: Iterable[HashRange], detail: str) -> None:
+        """Makes the status and the timeline of these keys say that changes may be lost."""
+
     async def close(self) -> None: ...
 
 
 class ClientWire:
     def __init__(self, context: ContextLike, options: Options) -> None:
         self._as_service = self._as_peer = AsyncClient(context)._with_role(Role.PEER)
+        self._companions = self._as_service._session.companions
         self._proof = Holder(self._as_service, options.restart_wait) if options.exit_proof else None
         self._restart_wait = options.restart_wait
         # A peer with a short lease tries several nodes before it expires.
@@ -57,6 +75,7 @@ class ClientWire:
         # The time that the last heartbeat took, whether it succeeded or not.
         self._last_heartbeat = 0.0
         self._was_answered = False
+        self._presenting: asyncio.Task[None] | None = None
 
     async def join(self, request: v1.JoinPeerRequest, timeout: float) -> str:
         self._as_service.reload_token()
@@ -66,12 +85,30 @@ class ClientWire:
         if self._proof:
             self._proof.hold(response.peer.id, response.secret)
         self._as_peer = self._as_service.with_token(response.secret)
+        self._companions.peers[self] = request.service, bearer(response.secret)
+        self._presenting = self._presenting or asyncio.create_task(self._keep_presenting())
         return response.peer.id
+
+    async def _keep_presenting(self) -> None:
+        """Shows the service's credential now and then, so that `mesh status` can warn before it expires.
+
+        All other calls use the peer's own secret. They also read the token's file.
+        """
+        token = self._as_service._session.credentials.token
+        while True:
+            presented = token.header
+            due = monotonic() + _PRESENT_INTERVAL_S
+            while monotonic() < due and token.header == presented:
+                await asyncio.sleep(_TOKEN_CHECK_INTERVAL_S)
+
+            with contextlib.suppress(MeshError):
+                await self._as_service.can_i(v1.CanIRequest(what="mesh.read"))
 
     async def heartbeat(self, request: v1.HeartbeatRequest) -> v1.HeartbeatResponse:
         reachable, unreachable = self._as_peer.reachability()
         request.reachable_clusters.extend(reachable[:_CLUSTERS_MAX])
         request.unreachable_clusters.extend(unreachable[:_CLUSTERS_MAX])
+        request.stuck_map = (self._companions.stuck_router() or "")[:_DETAIL_CHARS_MAX]
         session, sent = self._as_peer._session, monotonic()
         # An abandoned heartbeat costs as much as an answered one, so fixed timeouts would turn a delay into an outage.
         affordable = (session.lease.end - sent) / 2 if session.lease.end > sent else math.inf
@@ -87,6 +124,7 @@ class ClientWire:
             self._was_answered = True
         finally:
             self._last_heartbeat = monotonic() - sent
+        self._companions.heartbeats.extend(response.next.ToMilliseconds() / 1000 + spread + _HEARTBEAT_GAP_S)
         lease_ms = response.lease.ToMilliseconds() or response.keeping_lease.ToMilliseconds()
         session.lease.end = max(session.lease.end, sent + lease_ms / 1000)
         return response
@@ -101,8 +139,9 @@ class ClientWire:
         await self._as_peer.acknowledge_move(request, timeout=_ACK_TIMEOUT_S)
 
     async def leave(self, peer: str, timeout: float, has_failed: bool) -> None:
+        request = v1.LeavePeerRequest(id=peer, crashed=has_failed)
         try:
-            await self._as_peer.leave_peer(v1.LeavePeerRequest(id=peer, crashed=has_failed), timeout=timeout)
+            await self._as_peer.leave_peer(request, timeout=timeout, attempt_timeout=_LEAVE_ATTEMPT_S)
         finally:
             if self._proof:
                 self._proof.release()
@@ -110,12 +149,22 @@ class ClientWire:
     async def report_crash(self, peer: str, timeout: float) -> None:
         keep_for, reason = duration(self._restart_wait), "its program raised an exception"
         request = v1.LeavePeerRequest(id=peer, crashed=True, keep_for=keep_for, reason=reason)
-        await self._as_peer.leave_peer(request, timeout=timeout)
+        await self._as_peer.leave_peer(request, timeout=timeout, attempt_timeout=_LEAVE_ATTEMPT_S)
         # After a failed report the file stays, so that the sentinel tries again.
         if self._proof:
             self._proof.release()
 
+    async def report_unsaved(self, peer: str, namespace: str, ranges: Iterable[HashRange], detail: str) -> None:
+        request = v1.ReportUnsavedRequest(id=peer, namespace=namespace, detail=detail[:_DETAIL_CHARS_MAX])
+        for first, last in covering_ranges(ranges, _UNSAVED_RANGES_MAX):
+            request.ranges.add(first=f"{first:016x}", last=f"{last:016x}")
+        await self._as_peer.report_unsaved(request, timeout=_UNSAVED_TIMEOUT_S)
+
     async def close(self) -> None:
+        self._companions.peers.pop(self, None)
+        if self._presenting:
+            self._presenting.cancel()
+            await asyncio.wait([self._presenting], timeout=1)
         if self._proof:
             await self._proof.close()
         await self._as_service.close()

@@ -8,10 +8,14 @@ from typing import NamedTuple
 
 from meshkit import v1
 from meshkit._clock import Clock
-from meshkit._member.counts import Counts
+from meshkit._member.counts import Counts, RequestEnd
 from meshkit._member.model import TELEMETRY_MAX, ShardKey
-from meshkit._member.obstacles import Obstacles
 from meshkit._member.outcomes import Outcomes
+from meshkit._member.streaks import Streaks
+
+# A client that leaves sooner is counted, but does not prove that its key is unserved. Otherwise any client could make
+# the mesh record an outage.
+_HANGING_MIN_S = 0.5
 
 
 class Account(NamedTuple):
@@ -27,11 +31,11 @@ class Ledger:
     """A peer's unanswered requests and open streams. Only the event loop may use it."""
 
     def __init__(
-        self, clock: Clock, obstacles: Obstacles, record: Callable[[ShardKey, float, int | None, bool], None]
+        self, clock: Clock, streaks: Streaks, record: Callable[[ShardKey, float, int | None, bool], None]
     ) -> None:
         self.clock = clock
         self.record = record
-        self.obstacles = obstacles
+        self.streaks = streaks
         self.counts = Counts(clock())
         self.is_used = False
         # A program that records no response ends its successes without one too.
@@ -46,7 +50,7 @@ class Ledger:
         if counts := self.counts.report(self.clock()):
             request.requests.CopyFrom(counts)
         if self.is_used:
-            self.obstacles.review_backlog(self.waiting.values(), self.counts.slowest_success)
+            self.streaks.review_backlog(self.waiting.values(), self.counts.slowest_success)
             figures = {**self.outcomes.sample(self.clock(), self.waiting.values()), "backlog": len(self.waiting)}
             for name, value in figures.items():
                 if name not in request.telemetry and len(request.telemetry) < TELEMETRY_MAX:
@@ -68,17 +72,17 @@ class Work:
     def answered(self, failed: bool) -> None:
         """Records that the response begins. `failed` means a fault of the service. Only the first outcome counts."""
         self._ledger.has_answers = True
-        self._end_wait(failed)
+        self._end_wait(RequestEnd.SERVER_ERROR if failed else RequestEnd.ANSWERED)
 
     def abandoned(self) -> None:
         """Records that the client has given up before the response.
 
-        That is a failure if it waited for over 0.5 s, unless it looks like a cancelled long poll. A stream's end is none.
+        That counts as a failure, unless the request has become a stream, as a long poll should.
         """
-        self._end_wait(None, is_abandoned=True)
+        self._end_wait(RequestEnd.ABANDONED)
 
     def excuse(self) -> None:
-        """Records that the client is the reason for the missing response, as after a broken upload."""
+        """Records that the client is the reason for the missing response, as after a broken upload. It is not counted."""
         self._end_wait(None)
 
     def becomes_stream(self) -> None:
@@ -95,7 +99,12 @@ class Work:
 
     def end(self) -> None:
         """Ends the request or stream, once. In a program that calls `answered`, an unanswered one is `abandoned`."""
-        self._end_wait(None, self._ledger.has_answers)
+        if self._ledger.has_answers:
+            self._end_wait(RequestEnd.ABANDONED)
+        elif not self._is_answered:
+            self._end_wait(None)
+            self._ledger.counts.add(RequestEnd.ANSWERED)
+
         if self._is_stream and not self._has_ended:
             streams = self._ledger.streams
             streams[self._account] -= 1
@@ -103,20 +112,29 @@ class Work:
                 del streams[self._account]
         self._has_ended = True
 
-    def _end_wait(self, failed: bool | None, is_abandoned: bool = False) -> None:
+    def _end_wait(self, end: RequestEnd | None) -> None:
         if self._is_answered:
             return
-        self._is_answered, ledger = True, self._ledger
-        now, waiting = ledger.clock(), ledger.waiting.pop(self, None)
+        self._is_answered = True
+
+        ledger = self._ledger
+        now = ledger.clock()
+        # A stream does not wait, so it has no latency.
+        waiting = ledger.waiting.pop(self, None)
         waited = now - waiting[1] if waiting else 0
-        ledger.outcomes.add(self._hash, waited, failed)
-        if is_abandoned and ledger.counts.is_timeout(waited):
-            failed = True
-        ledger.counts.add(waited if waiting and failed is not None else None, bool(failed))
-        if failed:
-            detail = (
-                "clients give up before the service responds" if is_abandoned else "the service fails every request"
-            )
-            ledger.obstacles.on_request_failed(self._account.shard, self._hash, now - waited, detail)
-        elif failed is not None:
-            ledger.obstacles.on_request_served(self._account.shard, self._hash, now)
+        has_response = end in (RequestEnd.ANSWERED, RequestEnd.SERVER_ERROR)
+        ledger.outcomes.add(self._hash, waited, end is RequestEnd.SERVER_ERROR if has_response else None)
+
+        # A cancelled stream and a broken upload are neither successes nor failures.
+        if end is None or not (has_response or waiting):
+            return
+        ledger.counts.add(end, waited if waiting else None)
+
+        shard = self._account.shard
+        if end is RequestEnd.ANSWERED:
+            ledger.streaks.on_request_served(shard, self._hash, now)
+        elif end is RequestEnd.SERVER_ERROR:
+            ledger.streaks.on_request_failed(shard, self._hash, now - waited, "the service fails every request")
+        elif waited > _HANGING_MIN_S:
+            detail = "clients give up before the service responds"
+            ledger.streaks.on_request_failed(shard, self._hash, now - waited, detail)

@@ -126,6 +126,11 @@ class _Lookup:
         """The reason why the router cannot follow the mesh at present, if any."""
         return self._follower.error
 
+    @property
+    def stuck(self) -> str | None:
+        """The reason why the map has been unconfirmed for 10 s although the mesh is there. Fail readiness meanwhile."""
+        return self._follower.stuck()
+
     def __repr__(self) -> str:
         return f"<meshkit router of {self._follower.namespace} at revision {self.revision}>"
 

@@ -19,7 +19,7 @@ from meshkit._feed import Broken, Feed, Update, shard_feed
 from meshkit._router import cache
 from meshkit._router.shard_map import ShardMap
 from meshkit._tasks import Signal, cancel, in_thread, within
-from meshkit._transport.nodes import Role
+from meshkit._transport.companions import Streak
 from meshkit._transport.watch import is_transient
 
 # A node confirms the map every second. All times are in seconds.
@@ -28,6 +28,10 @@ _RETRY_AFTER = 1.0
 _WRITE_EVERY = 1.0
 _WRITE_IDLE_EVERY = 60.0
 _LAST_WRITE_MAX = 10.0
+_STUCK_AFTER = 10.0
+# The longest time between two refusals of a watch, in a small mesh.
+_REFUSAL_GAP_MAX = 5.0
+_REFUSALS = ("unauthenticated", "credential_expired", "scope_missing")
 _log = logging.getLogger("meshkit")
 
 
@@ -36,10 +40,12 @@ class Follower:
         if not isinstance(namespace, str) or not namespace:
             raise invalid(f"cannot route for namespace {namespace!r}", "give its name; see `mesh namespaces list`")
         self.namespace = namespace
-        self._client = AsyncClient(context)._with_role(Role.ROUTER)
+        self.client = AsyncClient(context)._for_router(namespace)
         self._path = None if cache_file is None else Path(os.path.expanduser(cache_file)).absolute()
         self.map = ShardMap()
         self.confirmed_until = -math.inf
+        self._confirmed_at = LEASE_CLOCK()
+        self._refusals = Streak()
         self.error: MeshError | None = None
         self.is_closed = False
         self.changed = Signal()
@@ -55,6 +61,7 @@ class Follower:
                 self.map = await within(timeout, in_thread(partial(cache.load, self._path, self.namespace)))
                 self._writer = asyncio.create_task(self._keep_file(self._path, self.map))
             self._watcher = asyncio.create_task(self._follow())
+            self.client._session.companions.routers.add(self.stuck)
             while not self.map.is_complete():
                 if self.error and not is_transient(self.error) and self.error.code != "diverged" and not self.map.mesh:
                     raise self.error
@@ -71,7 +78,21 @@ class Follower:
         if self.map is known:
             await self.changed.wait(seconds)
 
+    def stuck(self) -> str | None:
+        """Counts only the time in which the mesh was there. Otherwise all routers would be stuck after an outage."""
+        if self.is_closed:
+            return None
+
+        session = self.client._session
+        limit = _STUCK_AFTER + session.reopen_delay_max()
+        streaks = session.companions.heartbeats, self._refusals
+        if all(streak.length_after(self._confirmed_at) < limit for streak in streaks):
+            return None
+        error = self.error
+        return f"cannot watch the shards of {self.namespace}: {error.detail if error else 'no node confirms them'}"
+
     async def close(self) -> None:
+        self.client._session.companions.routers.discard(self.stuck)
         self.is_closed = True
         self.confirmed_until = -math.inf
         self.changed.notify()
@@ -80,7 +101,7 @@ class Follower:
             await cancel(self._watcher)
             # Its traceback would keep gRPC objects, and with them a gRPC thread, alive.
             self._watcher = None
-        await self._client.close()
+        await self.client.close()
         if self._writer:
             await asyncio.wait([self._writer], timeout=_LAST_WRITE_MAX)
             await cancel(self._writer)
@@ -92,7 +113,7 @@ class Follower:
         while not self.is_closed:
             feed = Feed(self.map.mesh, self.map.epoch, self.map.revision, self.map.resume_token)
             try:
-                async with aclosing(shard_feed(self._client, request, feed)) as events:
+                async with aclosing(shard_feed(self.client, request, feed)) as events:
                     async for event in events:
                         if isinstance(event, Update):
                             await self._apply(event, feed)
@@ -114,6 +135,7 @@ class Follower:
         # A resumed watch first replays old changes, which confirm nothing.
         if update.is_snapshot or update.is_progress or self.confirmed_until > -math.inf:
             self.confirmed_until = received + _CONFIRMED_FOR
+            self._confirmed_at = received
         if self.error:
             _log.info("router of %s follows the mesh again", self.namespace)
         self.error = None
@@ -124,6 +146,11 @@ class Follower:
         self.map = ShardMap()
 
     def _report(self, error: MeshError) -> None:
+        if error.code in _REFUSALS:
+            self._refusals.extend(_REFUSAL_GAP_MAX + self.client._session.reopen_delay_max())
+        else:
+            self._refusals.end()
+
         is_new = self.error is None or self.error.code != error.code
         if error.code == "not_found":
             # The namespace was deleted while the router was disconnected.

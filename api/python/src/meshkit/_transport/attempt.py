@@ -30,13 +30,17 @@ class Attempt(Generic[M]):
     response: M
     """Set by `send`."""
 
-    def __init__(self, session: Session, endpoint: str, rpc: Rpc[M], options: Options) -> None:
+    def __init__(
+        self, session: Session, endpoint: str, rpc: Rpc[M], options: Options, is_forwarded: bool = False
+    ) -> None:
+        """With `is_forwarded`, a follower forwards the request to its leader, instead of redirecting it."""
         self._session = session
         self._endpoint = endpoint
         self._rpc = rpc
         self._options = options
+        self._is_forwarded = is_forwarded
         self._version = 0 if rpc.is_probe else session.directory.table.version_for(endpoint)
-        self._authorization = session.token or session.credentials.token.header
+        self._authorization = session.authorization()
         self._connection = session.pool.acquire(endpoint)
         self._stream: grpc.aio.UnaryStreamCall[bytes, bytes] | None = None
 
@@ -112,6 +116,7 @@ class Attempt(Generic[M]):
             "mesh-routing": str(self._version),
             "mesh-root-timeline": table.root if table.is_listed(self._endpoint) else None,
             "mesh-consistency": None if self._rpc.mutation else self._options.consistency,
+            "mesh-route": "forward" if self._is_forwarded else None,
             "mesh-dry-run": "true" if self._options.dry_run else None,
             "idempotency-key": self._options.idempotency_key,
         }
@@ -127,6 +132,8 @@ class Attempt(Generic[M]):
             headers = _headers(error.initial_metadata(), error.trailing_metadata())
             failure = from_status(self._endpoint, error.code(), error.details() or "", headers)
             self._learn_routing(headers, failure.is_from_other_mesh)
+            # A stream's first headers may be days old, and would replace a newer list.
+            self._learn_nodes(_headers(error.trailing_metadata()))
             if failure.error.problem and failure.error.code == "not_active":
                 with self._session.directory.update() as table:
                     table.learn_from_refusal(self._endpoint, failure.error.problem)
@@ -154,12 +161,15 @@ class Attempt(Generic[M]):
                 table.mark_foreign(self._endpoint)
         if self._session.role and headers:
             table.nodes.set_spread((_number(headers, "mesh-spread-ms") or 0) / 1000)
-            if listed := parse_binary(v1.NodeEndpoints, headers.get("mesh-nodes-bin")):
-                table.learn_nodes(self._endpoint, listed)
+
+    def _learn_nodes(self, headers: Headers) -> None:
+        if self._session.role and (listed := parse_binary(v1.NodeEndpoints, headers.get("mesh-nodes-bin"))):
+            self._session.directory.table.learn_nodes(self._endpoint, listed)
 
     def _accept(self, headers: Headers) -> None:
         self._session.credentials.token.on_accepted(self._authorization)
         self._learn_routing(headers, self._version == 0)
+        self._learn_nodes(headers)
         self.meta = Meta(
             endpoint=self._endpoint,
             request_id=str(headers.get("mesh-request-id", "")),

@@ -99,6 +99,8 @@ class Call(Generic[M]):
                     self._session.directory.table.nodes.mark_down(endpoint)
                     # A voter that refuses a router has named the read-only nodes.
                     probe.start_for_nodes(self._session)
+                    if attempts >= len(target.endpoints()):
+                        probe.start_for_voters(self._session)
                 step = self._after_failure(target, endpoint, failure)
                 error = target.connect_error() if failure.outcome is Outcome.UNSENT else failure.error
             if step is None:
@@ -136,7 +138,7 @@ class Call(Generic[M]):
         else:
             limit = ATTEMPT_TIMEOUT * (1 << min(self._doublings, _DOUBLINGS_MAX))
         deadline = min(self._deadline, monotonic() + (self._options.attempt_timeout or limit))
-        attempt = Attempt(self._session, endpoint, self._rpc, self._options)
+        attempt = Attempt(self._session, endpoint, self._rpc, self._options, is_forwarded=endpoint == target.detour)
         begin = attempt.open if is_stream else attempt.send
         try:
             await target.guard(endpoint, deadline, lambda: begin(self._request, deadline))

@@ -13,6 +13,7 @@ from meshkit._context import Context
 from meshkit._generated.private_pb2 import SavedRouting
 from meshkit._tasks import Signal
 from meshkit._transport.routing import RoutingTable, recency
+from meshkit._transport.silences import Silences
 
 _FORMAT = b"meshkit routing 1"
 _FILE_BYTES_MAX = 256 * 1024
@@ -33,6 +34,7 @@ class Directory:
         self.table = RoutingTable(context.endpoints)
         self.changed = Signal()
         self.probes: dict[str, Probe] = {}
+        self.silences = Silences()
         self._salt = _FORMAT + ca
         self._path: Path | None = None
         if context.file and os.path.isfile(context.file):

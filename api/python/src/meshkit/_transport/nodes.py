@@ -24,6 +24,10 @@ _BACKOFF_UNREACHED_MAX = 600.0
 _KEEP_ALIVE = 240.0
 # The longest interval at which a router of a small mesh asks for the list again.
 _REFRESH = 20.0
+# The shortest interval at which changes of the mesh make a router ask for the list again.
+_RECHECK_EVERY = 0.5
+# All routers see a change at once, so they spread those requests over this many times the spread of background work.
+_RECHECK_SPREADS = 4
 # Background work is spread over this many times the spread of retries.
 _BACKGROUND_SPREADS = 12
 _SPREAD_MAX = 10.0
@@ -69,6 +73,8 @@ class Nodes:
         self._nodes: list[_Node] = []
         self._spread_at = -math.inf
         self._refresh_at: float | None = None
+        self._refreshed_at = -math.inf
+        self._is_recheck_due = False
 
     def __contains__(self, endpoint: str) -> bool:
         return any(node.endpoint == endpoint for node in self._nodes)
@@ -111,6 +117,13 @@ class Nodes:
             chosen += [node for node in nodes if not (node.is_up or node.is_down)]
         return [node.endpoint for node in chosen]
 
+    def live_voters(self) -> list[str]:
+        return [node.endpoint for node in self._of(Role.PEER) if node.is_up]
+
+    def reached_voters(self) -> list[str]:
+        """Returns the voters that have responded at some time."""
+        return [node.endpoint for node in self._of(Role.PEER) if node.was_reached]
+
     def is_majority(self, voters: int) -> bool:
         """Returns True if this many voters are a majority. One of them then knows the leader, if there is one."""
         return voters * 2 > len(self._of(Role.PEER))
@@ -131,17 +144,29 @@ class Nodes:
 
         A node that is not up counts as down until it responds with its list.
         """
-        due = self._begin_voter_probes(is_connected) if role is Role.PEER else self._begin_read_only_probe()
+        due = self.begin_voter_probes(is_connected) if role is Role.PEER else self._begin_read_only_probe()
         # A peer's probes of the voters bring the list anyway.
         if current and (role is Role.ROUTER or not self._nodes):
             if self._refresh_at is not None and self._refresh_at <= self._clock():
                 due.append(current)
                 self._refresh_at = None
+                self._refreshed_at = self._clock()
+                self._is_recheck_due = False
             if self._refresh_at is None:
                 self._refresh_at = self._after(_REFRESH) + self._background_delay()
         return due
 
-    def _begin_voter_probes(self, is_connected: Callable[[str], bool]) -> list[str]:
+    def recheck(self) -> None:
+        """Makes a router ask for the list again soon, because the mesh has a new revision.
+
+        Each change of the nodes makes a revision. Without this, all of them could be replaced between two refreshes.
+        """
+        if self._nodes and self._refresh_at is not None and not self._is_recheck_due:
+            self._is_recheck_due = True
+            earliest = max(self._clock(), self._refreshed_at + _RECHECK_EVERY)
+            self._refresh_at = min(self._refresh_at, earliest + self._background_delay() * _RECHECK_SPREADS)
+
+    def begin_voter_probes(self, is_connected: Callable[[str], bool]) -> list[str]:
         due = []
         for node in self._of(Role.PEER):
             if node.probe_at is None:

@@ -15,6 +15,7 @@ from meshkit._tasks import cancel
 from meshkit._transport.attempt import Attempt
 from meshkit._transport.directory import Probe
 from meshkit._transport.failure import Failure
+from meshkit._transport.nodes import Role
 from meshkit._transport.pool import CONNECT_TIMEOUT
 from meshkit._transport.renewal import Renewal
 from meshkit._transport.rpc import M, Options, Rpc
@@ -23,6 +24,8 @@ from meshkit._transport.session import Session
 # The head start of each endpoint over the next one, in seconds.
 _STAGGER = 0.15
 _INTERVAL = 1.0
+# The interval between probes of a leader that this client reaches only through a follower, without the spread.
+_SILENT_LEADER_INTERVAL = 2.0
 # The wait for DNS outlasts one silent name server, and ends before a call's default timeout.
 _LOOKUP_TIMEOUT = 8.0
 _CAN_I = Rpc("/meshkit.v1.AuthService/CanI", v1.CanIRequest, v1.CanIResponse, is_probe=True)
@@ -47,9 +50,24 @@ def start_for_nodes(session: Session, current: str | None = None) -> None:
             session.pool.spawn(_probe_node(session, endpoint))
 
 
+def start_for_voters(session: Session) -> None:
+    """Looks for a voter that a router can reach, after all its other nodes have failed. A peer always knows those."""
+    if session.choosing_role() is Role.ROUTER:
+        for endpoint in session.directory.table.nodes.begin_voter_probes(session.pool.is_connected):
+            session.pool.spawn(_probe_node(session, endpoint))
+
+
+def start_for_silent_leader(session: Session, leader: str) -> None:
+    """Probes a silent leader in the background, if that is due. Its response ends the detour through a follower."""
+    interval = _SILENT_LEADER_INTERVAL + session.directory.table.nodes.spread
+    if session.directory.silences.begin_probe(leader, interval):
+        session.pool.spawn(_probe_node(session, leader))
+
+
 async def _probe_node(session: Session, endpoint: str) -> None:
     with suppress(MeshError):
-        await first_live(session, [endpoint])
+        if await first_live(session, [endpoint]):
+            session.directory.silences.end(endpoint)
 
 
 async def _probe_cluster(session: Session, cluster: str, probe: Probe) -> None:

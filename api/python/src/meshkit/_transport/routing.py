@@ -167,5 +167,10 @@ class RoutingTable:
         home = next(filter(None, map(self.cluster_of, deciding)), None)
         return [one for one in self.configured if len(self._advertised) < 2 or self.cluster_of(one) in (None, home)]
 
+    def known_endpoints(self) -> list[str]:
+        """Returns the voters that have responded, then the active cluster's other endpoints, then all others."""
+        voters = self.nodes.reached_voters() if self.has_active_nodes() else []
+        return _distinct(voters, self.active_endpoints(), self.all_endpoints())
+
     def all_endpoints(self) -> list[str]:
         return _distinct(self.configured, self._advertised.get(self.active or "", ()), *self._advertised.values())

@@ -6,6 +6,7 @@ from time import monotonic
 
 from meshkit._backoff import up_to
 from meshkit._context import Context, ContextLike
+from meshkit._transport.companions import BorrowedSecret, Companions
 from meshkit._transport.credentials import Credentials
 from meshkit._transport.directory import Directory
 from meshkit._transport.nodes import Role
@@ -28,6 +29,7 @@ class RecentEndpoints:
     """The endpoints at which the next calls start."""
 
     leader: str | None = None
+    """The leader, or the follower that forwarded to it."""
     active: str | None = None
     """For reads of the active cluster, if the mesh has several."""
     other: str | None = None
@@ -41,6 +43,7 @@ class Session:
     pool: Pool
     directory: Directory
     credentials: Credentials
+    companions: Companions
     token: str | None = field(default=None, repr=False)
     """The `authorization` header that is sent instead of the context's."""
     pinned: str | None = None
@@ -49,6 +52,8 @@ class Session:
     role: Role | None = None
     """Set for a peer or a router. A mesh has thousands of them, so they choose their nodes and spread their retries."""
     lease: Lease = field(default_factory=Lease)
+    borrowed: BorrowedSecret | None = None
+    """Set for a router."""
 
     @classmethod
     def open(cls, source: ContextLike) -> "Session":
@@ -56,7 +61,11 @@ class Session:
         context = source if isinstance(source, Context) else Context.load(source)
         tls = TlsFiles(context)
         directory = Directory(context, tls.ca)
-        return cls(context, Pool(tls), directory, Credentials(context, tls, directory))
+        return cls(context, Pool(tls), directory, Credentials(context, tls, directory), Companions.of(context))
+
+    def authorization(self) -> str | None:
+        """Returns the header that the next attempt sends."""
+        return self.token or (self.borrowed and self.borrowed.header) or self.credentials.token.header
 
     async def prepare(self, endpoint: str, alternatives: Sequence[str], deadline: float) -> None:
         """Looks `endpoint` up and reads the TLS files again, unless it is connected. Call it before each attempt."""
@@ -72,8 +81,11 @@ class Session:
 
     def reopen_delay(self) -> float:
         """Returns the random time that is added to the delay before a watch is opened again."""
+        return up_to(self.reopen_delay_max())
+
+    def reopen_delay_max(self) -> float:
         # A router needs a handshake too, and has no lease that could end meanwhile.
-        return up_to(self.spread() * (2 if self.role is Role.ROUTER else 1))
+        return self.spread() * (2 if self.role is Role.ROUTER else 1)
 
     def choosing_role(self) -> Role | None:
         """Returns the role, unless the known nodes are not the active cluster's."""
@@ -84,6 +96,15 @@ class Session:
         role, nodes = self.choosing_role(), self.directory.table.nodes
         preferred = nodes.preferred(role, self.pool.is_connected) if role else []
         return preferred, role is Role.PEER and nodes.is_majority(len(preferred))
+
+    def spare_nodes(self) -> list[str]:
+        """Returns further nodes of the active cluster that have responded. The configured ones may all be gone."""
+        table = self.directory.table
+        spares = table.nodes.live_voters() if self.choosing_role() is Role.ROUTER else []
+        leader = self.companions.leader
+        if leader and table.cluster_of(leader) in (None, table.active):
+            spares.append(leader)
+        return spares
 
     def avoid(self, endpoint: str) -> None:
         """Makes the next read start at the endpoint after this one."""

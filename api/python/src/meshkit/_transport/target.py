@@ -71,6 +71,7 @@ class Target:
     def __init__(self, session: Session, rpc: Rpc[Any], scope: Scope | str, once: bool) -> None:
         self._session = session
         self._table = session.directory.table
+        self._silences = session.directory.silences
         self._rpc = rpc
         self._scope = scope
         self._once = once
@@ -80,16 +81,28 @@ class Target:
         self._is_redirected = self._has_changed_mesh = False
         self._rounds = self._redirects = 0
         self._tried: set[str] = set()
-        # The endpoints that did not respond to this call.
-        self._silent: set[str] = set()
+        self.detour: str | None = None
+        """The follower that shall forward the next attempt."""
         self._unreachable: dict[str, MeshError] = {}
         self._backoff = Backoff(0.05, 0.25)
         self._throttle = Backoff(0.05, 1.0)
 
     def endpoints(self) -> list[str]:
         """Returns the endpoints that may serve the call, beginning with those that the client's role prefers."""
+        endpoints = self._candidates()
+        if self._session.role and self._scope is Scope.ACTIVE:
+            return self._silences.put_last(endpoints)
+        return endpoints
+
+    def _candidates(self) -> list[str]:
         preferred, is_enough = self._preferred()
-        return preferred if is_enough else list(dict.fromkeys(preferred + self._scope_endpoints()))
+        if is_enough:
+            return preferred
+
+        # A call to the leader follows redirects, and a heartbeat has no time for a leader that has gone.
+        has_spares = self._scope is Scope.ACTIVE and not self._rpc.leader
+        spares = self._session.spare_nodes() if has_spares else []
+        return list(dict.fromkeys(preferred + self._scope_endpoints() + spares))
 
     def _preferred(self) -> tuple[list[str], bool]:
         return self._session.preferred_nodes() if self._scope is Scope.ACTIVE else ([], False)
@@ -155,6 +168,7 @@ class Target:
     def accept(self, meta: Meta) -> None:
         """Records a response. Raises Failure if a superseded cluster or another mesh gave it."""
         endpoint = meta.endpoint
+        self._silences.end(endpoint)
         if self._scope is Scope.ACTIVE:
             with self._session.directory.update() as table:
                 table.forget_if_replaced(endpoint)
@@ -165,6 +179,8 @@ class Target:
                 raise unconfirmed(f"{endpoint} responded at epoch {meta.epoch}, but the mesh is at epoch {table.epoch}")
         if self._rpc.leader:
             self._session.recent.leader = endpoint
+            if self._session.role is Role.PEER:
+                self._session.companions.leader = endpoint
         elif self._active:
             self._session.recent.active = endpoint
         else:
@@ -174,7 +190,7 @@ class Target:
         """Returns the step after a failure to connect, or None to give up."""
         self._is_redirected = False
         self._tried.add(endpoint)
-        self._silent.add(endpoint)
+        self._record_failure(endpoint, has_responded=False)
         self._unreachable[endpoint] = error
         if failover := self._follow_failover(endpoint):
             return failover
@@ -190,11 +206,41 @@ class Target:
             return None
         return self._spread(Step(others[0], self._backoff.next()))
 
-    def _spread(self, step: Step) -> Step:
+    def _record_failure(self, endpoint: str, has_responded: bool) -> None:
+        """Ends the detour of a failed attempt, and records if the node has responded."""
+        # A follower that forwards waits for the leader, so a missing response says nothing about the follower.
+        if has_responded:
+            self._silences.end(endpoint)
+        elif self.detour is None:
+            self._silences.begin(endpoint)
+        self.detour = None
+
+    def _spread(self, step: Step, must_wait: bool = False) -> Step:
         """Delays a retry that waits anyway, so that the retries of a large mesh do not delay its election."""
-        # Followers name a dead leader until they have elected another.
-        waits = step.delay > 0 or step.endpoint in self._silent
-        return Step(step.endpoint, step.delay + jitter(self._session.spread())) if waits else step
+        if must_wait or step.delay > 0:
+            return Step(step.endpoint, step.delay + jitter(self._session.spread()))
+        return step
+
+    def _follow_redirect(self, follower: str, leader: str, delay: float) -> Step:
+        """Returns the step to the leader. A peer or router goes back to the follower if the leader is silent.
+
+        The follower then forwards that one attempt. The next call gets a new redirect, so the client is back on the
+        direct path as soon as a probe has reached the leader, or another node has been elected.
+        """
+        silent_for = self._silences.duration(leader)
+        if silent_for is None or self._session.role is None:
+            return self._spread(Step(leader, delay))
+
+        # Followers name a dead leader until they have elected another. A large mesh waits for that, because thousands
+        # of forwarded calls would burden the new leader.
+        if silent_for < self._session.spread():
+            # Without a connection the leader may be restarting, and a handshake with it would take seconds.
+            following = leader if self._session.pool.is_connected(leader) else follower
+            return self._spread(Step(following, delay), must_wait=True)
+
+        probe.start_for_silent_leader(self._session, leader)
+        self.detour = follower
+        return self._spread(Step(follower, delay))
 
     def connect_error(self) -> MeshError:
         """Returns one error for all failures to connect since the last response."""
@@ -204,6 +250,7 @@ class Target:
 
     def refused(self, endpoint: str, failure: Failure) -> Step | None:
         """Returns the step after a refusal or a broken connection, or None to give up."""
+        self._record_failure(endpoint, has_responded=not failure.broke)
         if failure.is_from_other_mesh and self._follow_replacement(endpoint):
             return Step(endpoint)
         self._rounds = 0
@@ -217,7 +264,7 @@ class Target:
         if self._is_redirected:
             self._redirects += 1
             delay = 0 if self._redirects <= _REDIRECTS_AT_ONCE else self._backoff.next()
-            return failover or self._spread(Step(leader, delay))
+            return failover or self._follow_redirect(endpoint, leader, delay)
         if not (error.retryable or error.code == "not_leader") or self._is_final_not_active(endpoint, error):
             return None
         if failure.broke or error.code in ("not_active", "unavailable", "not_leader"):
@@ -226,7 +273,6 @@ class Target:
             return failover if error.code == "not_active" else None
         live, self._live = self._live, None
         if failure.broke:
-            self._silent.add(endpoint)
             return failover or (Step(live) if live else self._retry(endpoint, error))
         return failover or self._spread(self._retry(endpoint, error))
 

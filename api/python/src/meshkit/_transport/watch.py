@@ -162,6 +162,8 @@ class Watch(Generic[M]):
         if kind in ("unit", "record") and message.revision <= self._revision:
             raise MeshError("internal", f"the watch sent revision {message.revision} after {self._revision}")
         if not _is_incomplete(message):
+            if 0 < self._revision < message.revision:
+                self._session.directory.table.nodes.recheck()
             self._revision = max(self._revision, message.revision)
             self._backoff.reset()
         self._request.token = message.token or self._request.token

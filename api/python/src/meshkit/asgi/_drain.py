@@ -30,12 +30,14 @@ class RequestDrainer:
     def __init__(self, namespace: str, limits: Limits, listener_timeout: float) -> None:
         self.namespace = namespace
         self._limits = limits
-        # The peer ends if a stop waits for `listener_timeout`.
+        # The peer ends if a stop that must hurry waits for `listener_timeout`.
         self._abort_after_max = max(limits.drain, listener_timeout * 0.9 - limits.settle)
         self._table = WorkTable(limits)
         self._loop = asyncio.get_running_loop()
         self._calls: dict[Work, Call] = {}
         self._moves: dict[tuple[Span, int], Drain] = {}
+        # The drains of lost shards whose work may take its time.
+        self._finishing: dict[Drain, Span] = {}
         self._on_end: dict[Drain, Callable[[bool], None]] = {}
         self._all_drained: asyncio.Future[bool] | None = None
         self._keeps_shards = False
@@ -90,11 +92,24 @@ class RequestDrainer:
 
         ended = asyncio.Future[None]()
         restarts = reason in (StopReason.RESIZED, StopReason.TOKEN)
-        abort_after = self._abort_after_max if restarts or reason is None else self._limits.drain
-        drain = self._begin(*shard.public.range, Cause.RESTART if restarts else Cause.LOSS, abort_after)
+        drain = self._begin(*shard.public.range, Cause.RESTART if restarts else Cause.LOSS, self._abort_after_max)
+        # A split is routine, and so must not stall its shard for the sake of a stream. Nor must a reader's promotion.
+        drain.spares_streams = reason not in (StopReason.RESIZED, None)
+        if reason and not restarts:
+            self._finishing[drain] = shard
+
         self._on_end[drain] = end
         self._reopened.notify()
         return ended
+
+    def review_lost(self, may_finish: Callable[[Span], bool]) -> None:
+        for drain, shard in list(self._finishing.items()):
+            if not may_finish(shard):
+                del self._finishing[drain]
+                self._table.hurry(drain)
+
+    def is_finishing(self, shard: Span) -> bool:
+        return shard in self._finishing.values()
 
     def blockers(self, served: Iterable[Span]) -> Iterator[Blocker]:
         drains = self._table.drains
@@ -131,12 +146,14 @@ class RequestDrainer:
 
     def cut_other_streams(self) -> None:
         """Cuts forwarded streams and those without a key from now on. The server would wait for them forever."""
-        self._begin(FORWARDED, KEYLESS, Cause.EXIT)
+        self._begin(FORWARDED, KEYLESS, Cause.EXIT).spares_streams = True
 
     async def finish_forwarded(self) -> None:
-        """Waits for the forwarded requests until the stop's deadline. The server knows only those of its own socket."""
-        while self._loop.time() < self._table.stop_deadline and any(work.hash == FORWARDED for work in self._calls):
-            await asyncio.sleep(_TICK_S)
+        """Gives the forwarded requests their time. The server knows only those of its own socket."""
+        # Later requests do not count, or a client of the peer's port could prolong the stop without end.
+        for work in [work for work in self._calls if work.hash == FORWARDED]:
+            while work in self._calls and self._loop.time() < self._table.awaited_until(work):
+                await asyncio.sleep(_TICK_S)
 
     def close(self) -> None:
         if self._timer:
@@ -149,6 +166,7 @@ class RequestDrainer:
     def _remove(self, drain: Drain) -> None:
         self._table.remove_drain(drain)
         self._on_end.pop(drain, None)
+        self._finishing.pop(drain, None)
         self._reopened.notify()
 
     def _schedule(self, delay: float) -> None:

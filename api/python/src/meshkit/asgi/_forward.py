@@ -7,9 +7,10 @@ from contextlib import asynccontextmanager
 import aiohttp
 from yarl import URL
 
-from meshkit._member.obstacles import Obstacles
+from meshkit._member.streaks import Streaks
 from meshkit._router import Owner, Reader
 from meshkit.asgi._endpoints import Endpoints, OpenHop
+from meshkit.asgi._framing import FramingError, body_length, with_length
 from meshkit.asgi._hop import WRONG_PROCESS, HopEnd, end_to_end
 from meshkit.asgi._log import warn_throttled
 from meshkit.asgi._request import NOT_OWNER, OVERLOADED, RETRY_AFTER, Header, HttpError, OverloadError, Request, Send
@@ -25,10 +26,10 @@ class Forwarder:
     """Makes one attempt. A small body is read first; any other stays unread until the peer sends `100 Continue`."""
 
     def __init__(
-        self, endpoints: Endpoints, obstacles: Obstacles, sender: HopEnd, request: Request, idle_timeout: float
+        self, endpoints: Endpoints, streaks: Streaks, sender: HopEnd, request: Request, idle_timeout: float
     ) -> None:
         self._endpoints, self._sender, self._request, self._idle_timeout = endpoints, sender, request, idle_timeout
-        self._obstacles = obstacles
+        self._streaks = streaks
         self._refusal = self._connection_failure = ""
         self._timer: asyncio.Timeout | None = None
         self._peer_pause_max: float | None = idle_timeout
@@ -60,12 +61,14 @@ class Forwarder:
             ) from None
         if self._refusal:
             return f"peer {to.peer} refuses it: {self._refusal}"
-        self._obstacles.on_peer_unreachable(to.peer, why := self._connection_failure or "it has no endpoint")
+        self._streaks.on_peer_unreachable(to.peer, why := self._connection_failure or "it has no endpoint")
         return f"peer {to.peer} is unreachable: {why}"
 
     def _describe(self, error: Exception, peer: str) -> str:
         if self._is_peer_lost:
             return f"peer {peer} is silent, and has lost the key"
+        if isinstance(error, FramingError):
+            return f"the response of peer {peer} is malformed: {error}"
         if not isinstance(error, TimeoutError):
             return f"the connection to peer {peer} broke"
         stalled = "the upload to" if self._request.body.is_open else "the request at"
@@ -133,18 +136,17 @@ class Forwarder:
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError):
             return False
         async with response:
-            # This peer's server adds its own Date and Server.
-            relayed = end_to_end(response.raw_headers, b"date", b"server")
+            relayed = _relayed_headers(response)
             is_refusal = response.status == 421 and NOT_OWNER in relayed
             if is_refusal and response.headers.get("Mesh-Cause") == WRONG_PROCESS:
                 self._connection_failure = f"another process responds at {endpoint}"
             else:
-                self._obstacles.on_peer_reached(peer)
+                self._streaks.on_peer_reached(peer)
                 if is_refusal:
                     detail = response.headers.get("Mesh-Detail", "it does not serve the key")
                     self._refusal = detail[:_DETAIL_CHARS_MAX].encode("ascii", "replace").decode()
             if response.status == 503 and OVERLOADED in relayed:
-                raise OverloadError
+                raise OverloadError(is_of_other_peer=True)
             if not is_refusal:
                 await self._relay(response, relayed, send)
                 return True
@@ -175,3 +177,18 @@ class Forwarder:
             await asyncio.sleep(_DELIVERY_S)
         self._has_client_left = True
         self._restart_timer()
+
+
+def _relayed_headers(response: aiohttp.ClientResponse) -> list[Header]:
+    try:
+        length = body_length(list(response.raw_headers))
+    except FramingError:
+        # The start of the connection's next response is in doubt too.
+        response.close()
+        raise
+
+    # These have no body, but some servers would wait for one of that length.
+    if response.status in (204, 304):
+        length = None
+    # This peer's server adds its own Date and Server.
+    return with_length(end_to_end(response.raw_headers, b"date", b"server"), length)

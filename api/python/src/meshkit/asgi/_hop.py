@@ -1,8 +1,9 @@
 """The headers of a request between two peers. docs/reference/agent-rules.md describes both versions of this hop."""
 
+import hmac
 import re
 from collections.abc import Iterable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from meshkit._router import Owner, Reader
 from meshkit.asgi._request import NOT_OWNER, Header, HttpError, Request
@@ -35,6 +36,9 @@ class HopEnd:
 
     namespace: str
     peer: str
+    endpoint: str
+    key: bytes | None = field(repr=False)
+    """The namespace's forwarding key. Without it, this peer cannot tell another peer from a client."""
 
     def headers(self, request: Request, to: Owner | Reader, version: int) -> list[tuple[str, str]]:
         # Without a `Host`, the HTTP client names the endpoint, by which a sidecar may route.
@@ -57,28 +61,64 @@ class HopEnd:
         if version == 2:
             fields = (request.scope.get("scheme", "http"), *client)
             headers.append(("Mesh-Client", " ".join(map(str, fields))))
+            if self.key:
+                headers.append(("Mesh-Proof", _proof(self.key, to.peer)))
             if isinstance(to, Owner) and not request.body.is_small:
                 headers.append(("Mesh-Route", to.token.fence()))
         return headers
 
     def accept(self, request: Request, is_at_peer_port: bool) -> None:
-        """Restores the request that the sender got, or refuses one that is meant for another peer."""
+        """Restores the request that the sender got, or refuses one that is meant for another peer.
+
+        A sender without a proof may be a peer of release 0.4.0. It is answered as a peer, but believed only as a client.
+        """
         namespace, peer = request.mesh.get(b"mesh-namespace"), request.mesh.get(b"mesh-peer")
-        if namespace in (None, self.namespace) and peer in (None, self.peer):
-            return
-        if not is_at_peer_port or (namespace, peer) != (f"{self.namespace};2", self.peer):
+        is_first_form = namespace in (None, self.namespace) and peer in (None, self.peer)
+        is_second_form = is_at_peer_port and (namespace, peer) == (f"{self.namespace};2", self.peer)
+        if not is_first_form and not is_second_form:
             raise refusal("it is meant for another peer", WRONG_PROCESS)
+
+        is_believed = self.key is None or (is_second_form and _has_proof(request, self.key, self.peer))
+        if is_believed:
+            request.is_backlog = b"mesh-backlog" in request.mesh
+        elif client := request.scope.get("client"):
+            request.headers.append((b"x-forwarded-for", client[0].encode()))
+        if is_first_form:
+            return
+
         request.sender_fence = request.mesh.get(b"mesh-route", "")
-        if (host := request.mesh.get(b"mesh-host")) is not None:
-            request.headers = [
-                (b"host", host.encode("latin-1")),
-                *(one for one in request.headers if one[0] != b"host"),
-            ]
-        if client := _CLIENT.fullmatch(request.mesh.get(b"mesh-client", "")):
-            scheme, address, port = client.groups()
-            # A gateway may pass a client's own headers to this port. It then appends the true address.
-            last = b",".join(request.values(b"x-forwarded-for")).rpartition(b",")[2].strip()
-            if address is None:
-                request.scope.update(scheme=scheme)
-            elif address.encode() == last:
-                request.scope.update(scheme=scheme, client=(address, int(port)))
+        # A client that can send this peer's endpoint as its `Host` could also send any other.
+        if is_believed or self._is_addressed_by(request):
+            _restore_host(request)
+        if is_believed:
+            _restore_client(request)
+
+    def _is_addressed_by(self, request: Request) -> bool:
+        hosts = [host.lower().removesuffix(b":80") for host in request.values(b"host")]
+        return hosts == [self.endpoint.lower().encode().removesuffix(b":80")]
+
+
+def _proof(key: bytes, receiver: str) -> str:
+    return hmac.digest(key, receiver.encode(), "sha256").hex()
+
+
+def _has_proof(request: Request, key: bytes, receiver: str) -> bool:
+    sent = request.mesh.get(b"mesh-proof", "").encode("latin-1")
+    return hmac.compare_digest(sent, _proof(key, receiver).encode())
+
+
+def _restore_host(request: Request) -> None:
+    if (host := request.mesh.get(b"mesh-host")) is not None:
+        others = [header for header in request.headers if header[0] != b"host"]
+        request.headers = [(b"host", host.encode("latin-1")), *others]
+
+
+def _restore_client(request: Request) -> None:
+    if client := _CLIENT.fullmatch(request.mesh.get(b"mesh-client", "")):
+        scheme, address, port = client.groups()
+        # A peer without a key believes a client's own headers that a gateway has passed. That appends the true address.
+        last = b",".join(request.values(b"x-forwarded-for")).rpartition(b",")[2].strip()
+        if address is None:
+            request.scope.update(scheme=scheme)
+        elif address.encode() == last:
+            request.scope.update(scheme=scheme, client=(address, int(port)))

@@ -34,8 +34,17 @@ class AppLifespan:
         await asyncio.wait(ends, return_when=asyncio.FIRST_COMPLETED)
         return reply.result() if reply.done() else {"type": f"lifespan.{step}.complete"}
 
+    def abort_shutdown(self, reason: str) -> None:
+        """Cancels a shutdown that has begun, and makes that its reply."""
+        self.task.cancel()
+        if not self._replies["shutdown"].done():
+            self._replies["shutdown"].set_result({"type": "lifespan.shutdown.failed", "message": reason})
+
     async def _send(self, message: Message) -> None:
-        self._replies.setdefault(message["type"].split(".")[1], asyncio.Future()).set_result(message)
+        reply = self._replies.setdefault(message["type"].split(".")[1], asyncio.Future())
+        # An application may still reply to a shutdown that was aborted.
+        if not reply.done():
+            reply.set_result(message)
 
     async def _run(self, app: App, scope: Scope) -> None:
         try:

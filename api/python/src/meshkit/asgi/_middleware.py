@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import os
 from collections.abc import AsyncIterator, Sequence
-from contextlib import aclosing, asynccontextmanager, closing
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 from functools import partial
 from typing import TYPE_CHECKING, Literal, NamedTuple
 
@@ -18,13 +18,13 @@ from meshkit._tasks import cancel
 from meshkit.asgi._drain import RequestDrainer
 from meshkit.asgi._endpoints import Endpoints
 from meshkit.asgi._hop import refusal
-from meshkit.asgi._keys import KeySources
 from meshkit.asgi._lifespan import AppLifespan, run_lifespan
 from meshkit.asgi._listener import PeerListener
 from meshkit.asgi._log import warn_throttled
+from meshkit.asgi._namespace import Namespace
 from meshkit.asgi._relay import Relay, RelayOptions
-from meshkit.asgi._request import RETRY_AFTER, App, HttpError, Message, Receive, Request, Scope, Send, respond
-from meshkit.asgi._rules import RequestRules
+from meshkit.asgi._request import CLOSE, RETRY_AFTER, App, HttpError, Message, Receive, Request, Scope, Send, respond
+from meshkit.asgi._rule_lists import RuleLists
 from meshkit.asgi._service import RequestLimit
 from meshkit.asgi._stop import WorkerStop
 from meshkit.asgi._work import Limits
@@ -44,17 +44,24 @@ class _Peer(NamedTuple):
         # Workers share a port, so a 503 from a later one would revoke an earlier one's 200.
         if not self.stop.requested.is_set():
             await asyncio.wait([self.placeable])
-        return (503, "not ready: the peer is leaving") if self.stop.requested.is_set() else (200, "ready")
+        if self.stop.requested.is_set():
+            return 503, "not ready: the peer is leaving"
+        if reason := self.relay.router.stuck:
+            return 503, f"not ready: {reason}"
+        return 200, "ready"
 
 
 class Middleware:
     """Wraps a whole ASGI application. Each worker joins `service` at its startup; the constructor connects nowhere.
 
     Args:
-        key: `header:NAME`, `path:N`, `query:NAME` or `cookie:NAME`, or a list in which the first match wins.
+        key: `host:N`, `path:N`, `path:/PATTERN`, `header:NAME`, `query:NAME`, `cookie:NAME` or `json:/POINTER`,
+            or a list in which the first match wins. By default, or with "none", the namespace's rules apply.
+            So they do for `reads` and `streams`. A fixed namespace of one shard needs no key rule.
         advertise: `HOST`, `HOST:PORT` or `HOST:FIRST-LAST`. Each worker listens there for other peers, on its own port.
         namespace: The namespace of the keys; by default the service's name.
-        reads: `METHOD` or `METHOD:/PATH`, or a list: the requests that a shard's readers may serve. None by default.
+        reads: `METHOD` or `METHOD:/PATH`, or a list: the requests that a shard's readers may serve.
+            A space and `HEADER=VALUE` may follow, as in `POST:/mcp Mcp-Method=tools/list`.
         streams: Rules like those of `reads`: the requests that a move or a stop may cut, such as long polls.
         no_key: A request without a key gets 400, or with "local" goes to this worker's application.
         ready_path: The path of the readiness check, or None.
@@ -63,6 +70,7 @@ class Middleware:
         settle: Seconds that must pass between a shard's last work and its stop, for delayed saves.
         linger: Seconds for which the worker keeps forwarding after its hand-over.
         idle_timeout: Seconds for which a forwarded request may make no progress.
+            A body that has the key must arrive within this time, and within 30 s.
         max_requests: The most requests that may wait for the start of this worker's response. Further ones get 503.
         listener, context, options: As for `meshkit.aio.Member`.
     """
@@ -72,7 +80,7 @@ class Middleware:
         app: App,
         service: str,
         *,
-        key: str | Sequence[str],
+        key: str | Sequence[str] | None = None,
         advertise: str,
         namespace: str | None = None,
         reads: str | Sequence[str] = (),
@@ -95,14 +103,12 @@ class Middleware:
             raise invalid(f"cannot use max_requests={max_requests!r}", "give a whole number above 0")
         self.app = app
         self._service, self._namespace = service, namespace or service
-        self._keys, self._no_key, self._ready_path = KeySources(key), no_key, ready_path and ready_path.encode()
-        self._relay_options = RelayOptions(
-            self._namespace,
-            RequestRules("reads", reads),
-            RequestRules("streams", streams),
-            check_timeout(hold, "hold"),
-            check_timeout(idle_timeout, "idle_timeout"),
-        )
+        self._own_rules = RuleLists.of_options(() if key is None else key, reads, streams)
+        if key is not None and not key:
+            raise invalid(f"cannot use key={key!r}", "name a place, or leave out `key` to use the namespace's rules")
+        self._no_key = no_key
+        self._ready_path = ready_path and ready_path.encode()
+        self._relay_options = RelayOptions(check_timeout(hold, "hold"), check_timeout(idle_timeout, "idle_timeout"))
         self._limit = RequestLimit(max_requests)
         self._peer_listener = PeerListener(advertise)
         self._drain = check_timeout(drain, "drain")
@@ -136,7 +142,7 @@ class Middleware:
             # A refusal leaves its body unread, so a close could reset the connection before the sender has read it.
             may_close = message["type"] == "http.response.start" and message["status"] != 421
             if may_close and not self._is_serving and scope["http_version"] == "1.1":
-                message = {**message, "headers": [*message["headers"], (b"connection", b"close")]}
+                message = {**message, "headers": [*message["headers"], CLOSE]}
             await send(message)
 
         try:
@@ -163,11 +169,7 @@ class Middleware:
             return await respond(send, *await peer.readiness())
         if not request.path.startswith(b"/"):
             raise HttpError(400, "cannot route the request: its target is not a path")
-        if request.values(b"content-length") and request.values(b"transfer-encoding"):
-            raise HttpError(400, "cannot read the request: it has both Content-Length and Transfer-Encoding")
-        if (key := self._keys.find(request)) is None:
-            if self._no_key == "refuse" and not request.is_preflight():
-                raise HttpError(400, f"cannot route the request: it has no key in {self._keys}")
+        if (key := await peer.relay.find_key(request, is_required=self._no_key == "refuse")) is None:
             return await peer.relay.serve_keyless(request, send)
         if not is_http:
             raise HttpError(400, "cannot route a WebSocket: only those without a key are served")
@@ -183,27 +185,36 @@ class Middleware:
             scope = {**scope, "state": dict(lifespan.get("state", {}))}
             await self._respond(scope, receive, send, is_at_peer_port=True)
 
-        options = self._options.copy()
-        connecting = AsyncRouter.connect(self._namespace, context=self._context, timeout=options.get("timeout", 30))
-        async with (
-            await connecting as router,
-            aclosing(Endpoints()) as endpoints,
-            self._peer_listener.serve(with_state) as (host, port),
-        ):
-            name = options.get("name") or os.environ.get("MESH_PEER_NAME")
-            if name and not self._peer_listener.has_fixed_port:
-                # All workers have the same configuration.
-                options["name"] = f"{name}-{port}"
+        timeout = self._options.get("timeout", Options.timeout)
+        async with AsyncExitStack() as stack:
+            connecting = AsyncRouter.connect(self._namespace, context=self._context, timeout=timeout)
+            router = await stack.enter_async_context(await connecting)
+            namespace = await Namespace.load(router._follower.client, self._namespace, self._own_rules, timeout)
+            endpoints = await stack.enter_async_context(aclosing(Endpoints()))
+            host, port = await stack.enter_async_context(self._peer_listener.serve(with_state))
+
             endpoint = f"{host}:{port}"
-            member = AsyncMember(self._service, self._listener, endpoint=endpoint, context=self._context, **options)
+            member = self._create_member(endpoint, port)
+            await stack.enter_async_context(namespace.following(member._runner.set_request_rules))
             limits = Limits(self._drain, self._settle, member._options.stop_within, self._relay_options.idle_timeout)
-            with closing(RequestDrainer(self._namespace, limits, member._options.listener_timeout)) as drainer:
-                member._runner.shared.callbacks.drainer = drainer
-                stop = WorkerStop(member, drainer, app, self._linger, self._no_key == "local")
-                async with member, stop.delay_sigterm():
-                    relay = Relay(self.app, self._relay_options, self._limit, member, router, endpoints, drainer)
-                    self._peer = _Peer(relay, stop, asyncio.create_task(member.placeable()))
-                    try:
-                        yield
-                    finally:
-                        await cancel(self._peer.placeable)
+            drainer = RequestDrainer(self._namespace, limits, member._options.listener_timeout)
+            stack.callback(drainer.close)
+            member._runner.shared.callbacks.drainer = drainer
+
+            stop = WorkerStop(member, drainer, app, self._linger, self._no_key == "local")
+            await stack.enter_async_context(member)
+            await stack.enter_async_context(stop.delay_sigterm())
+
+            options = self._relay_options
+            relay = Relay(self.app, options, self._limit, namespace, endpoint, member, router, endpoints, drainer)
+            self._peer = _Peer(relay, stop, asyncio.create_task(member.placeable()))
+            stack.push_async_callback(cancel, self._peer.placeable)
+            yield
+
+    def _create_member(self, endpoint: str, port: int) -> AsyncMember:
+        options = self._options.copy()
+        name = options.get("name") or os.environ.get("MESH_PEER_NAME")
+        if name and not self._peer_listener.has_fixed_port:
+            # All workers have the same configuration.
+            options["name"] = f"{name}-{port}"
+        return AsyncMember(self._service, self._listener, endpoint=endpoint, context=self._context, **options)

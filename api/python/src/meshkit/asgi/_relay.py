@@ -13,6 +13,7 @@ from meshkit._backoff import Backoff
 from meshkit._errors import MeshError, NoOwner
 from meshkit._keys import key_hash
 from meshkit._member.claims import ClaimTable
+from meshkit._member.counts import RequestEnd
 from meshkit._member.member import AsyncMember
 from meshkit._member.model import Claim, ReadClaim
 from meshkit._member.obstacles import Subject
@@ -22,20 +23,20 @@ from meshkit.asgi._drain import RequestDrainer
 from meshkit.asgi._endpoints import PROBE_S, Endpoints
 from meshkit.asgi._forward import Forwarder
 from meshkit.asgi._hop import HopEnd, refusal
+from meshkit.asgi._log import warn_throttled
+from meshkit.asgi._namespace import Namespace
 from meshkit.asgi._request import RETRY_AFTER, App, Header, HttpError, OverloadError, Receive, Request, Send
-from meshkit.asgi._rules import RequestRules
 from meshkit.asgi._service import AppCall, RequestLimit
 from meshkit.asgi._work import FORWARDED, KEYLESS, Kind, Work
 
 _HELD_MAX = 10_000
 _BACKLOG_AFTER_S = 1
 _READ_AHEAD_S = 0.1
+# The agent waits as long for a body that has the key.
+_KEY_BODY_WAIT_MAX_S = 30
 
 
 class RelayOptions(NamedTuple):
-    namespace: str
-    reads: RequestRules
-    streams: RequestRules
     hold: float
     idle_timeout: float
 
@@ -45,6 +46,8 @@ class Relay:
     app: App
     options: RelayOptions
     limit: RequestLimit
+    namespace: Namespace
+    endpoint: str
     member: AsyncMember
     router: AsyncRouter
     endpoints: Endpoints
@@ -53,11 +56,38 @@ class Relay:
 
     @property
     def hop_end(self) -> HopEnd:
-        return HopEnd(self.options.namespace, self.member.id)
+        return HopEnd(self.namespace.id, self.member.id, self.endpoint, self.namespace.forwarding_key)
 
     @property
     def _claims(self) -> ClaimTable:
         return self.member._runner.shared.claims
+
+    async def find_key(self, request: Request, is_required: bool) -> bytes | None:
+        """Refuses and counts a request whose key cannot be read, or is missing although it `is_required`."""
+        sources = self.namespace.rules.keys
+        body = await self._read_body_for_key(request) if sources.needs_body(request) else b""
+
+        try:
+            key = sources.find(request, body)
+            if key is None and is_required and not request.is_preflight():
+                raise HttpError(400, f"cannot route the request: it has no key in {sources}")
+        except HttpError as error:
+            self._claims.ledger.counts.add(RequestEnd.KEYLESS)
+            warn_throttled("responded with 400: %s", error)
+            raise
+        return key
+
+    async def _read_body_for_key(self, request: Request) -> bytes | None:
+        """Returns None if the body is too large. The application, or the next peer, still gets all of it."""
+        if request.scope["type"] != "http" or request.body.length == 0:
+            return b""
+
+        try:
+            async with asyncio.timeout(min(self.options.idle_timeout, _KEY_BODY_WAIT_MAX_S)):
+                return await request.body.read_ahead()
+        except OSError:
+            why = "the body, which has the key, broke off or did not arrive in time"
+            raise HttpError(400, f"cannot route the request: {why}") from None
 
     async def serve_keyless(self, request: Request, send: Send) -> None:
         if work := self._admit(KEYLESS, None, request):
@@ -71,11 +101,15 @@ class Relay:
     async def route(self, key: bytes, request: Request, send: Send) -> None:
         try:
             await self._route(key, request, send)
+        except OverloadError as error:
+            # An owner counts its own refusals.
+            if not error.is_of_other_peer:
+                self._claims.ledger.counts.add(RequestEnd.OVERLOADED)
+            raise
         except HttpError as error:
-            is_retried = request.is_forwarded and isinstance(error, OverloadError)
             is_broken_upload = error.status == 502 and request.body.is_open
-            if error.status >= 500 and not is_retried and not is_broken_upload:
-                self._claims.ledger.counts.add(None, failed=True)
+            if error.status >= 500 and not is_broken_upload:
+                self._claims.ledger.counts.add(RequestEnd.UNDELIVERED)
             raise
 
     async def _route(self, key: bytes, request: Request, send: Send) -> None:
@@ -84,13 +118,13 @@ class Relay:
         arrived, may_refuse, has_waited = monotonic(), request.is_forwarded, False
         # A peer that has forwarded the request must get the 503 before it gives up with an unknown outcome.
         turn_deadline = arrived + self.options.idle_timeout * 0.9
-        if self.options.reads.match(request) and await self._try_reader(key, request, send):
+        if self.namespace.rules.reads.match(request) and await self._try_reader(key, request, send):
             return
         while True:
             known, began = follower.map, monotonic()
             request.is_backlog |= began > arrived + _BACKLOG_AFTER_S
             try:
-                claim = self.member.claim(key, namespace=self.options.namespace)
+                claim = self.member.claim(key, namespace=self.namespace.id)
                 if claim and (work := self._admit(hash, claim, request)):
                     return await self._serve(work, key, claim, request, send)
                 if claim or self.drainer.is_restarting(hash):
@@ -128,7 +162,7 @@ class Relay:
         # Each hop follows a newer route than the one before, so no loop forms.
         if owner.token.fence() > request.sender_fence:
             return await self._forward(key, owner, request, send)
-        return f"shard {self.options.namespace}/{owner.shard} is moving"
+        return f"shard {self.namespace.id}/{owner.shard} is moving"
 
     def _explain_missing_claim(self, key: bytes) -> tuple[str, str]:
         """Returns the reason why this peer does not serve a key, and its `Mesh-Cause`."""
@@ -136,7 +170,7 @@ class Relay:
             return f"peer {self.member.id} {lack}", "no_lease"
         with suppress(MeshError):
             if (owner := self.router.owner(key)).peer == self.member.id:
-                namespace, number = self.options.namespace, int(owner.shard)
+                namespace, number = self.namespace.id, int(owner.shard)
                 starting = Subject(v1.Obstacle.STARTING, (namespace, number))
                 cause = "moving" if self._claims.obstacles.since(starting) is None else "starting"
                 return f"shard {namespace}/{number} is {cause}", cause
@@ -155,7 +189,7 @@ class Relay:
             self._held -= 1
 
     def _kind(self, request: Request) -> Kind:
-        return Kind.STREAM if self.options.streams.match(request) else Kind.REQUEST
+        return Kind.STREAM if self.namespace.rules.streams.match(request) else Kind.REQUEST
 
     def _admit(self, hash: int, claim: Claim | None, request: Request) -> Work | None:
         if (kind := self._kind(request)) is Kind.REQUEST:
@@ -164,7 +198,7 @@ class Relay:
 
     async def _forward(self, key: bytes, to: Owner | Reader, request: Request, send: Send) -> str | None:
         """Returns the obstacle if the request can be sent again. A cut one has had its response."""
-        forwarder = Forwarder(self.endpoints, self._claims.obstacles, self.hop_end, request, self.options.idle_timeout)
+        forwarder = Forwarder(self.endpoints, self._claims.streaks, self.hop_end, request, self.options.idle_timeout)
         forward = partial(forwarder.forward, to, partial(self._has_left, key, to))
         work = self.drainer.admit(FORWARDED, None, self._kind(request))
         assert work, "no drain holds forwarded calls"
@@ -194,7 +228,7 @@ class Relay:
                 return False
             if reader.peer != self.member.id:
                 return await self._forward(key, reader, request, send) is None
-        claim = self.member.claim_read(key, namespace=self.options.namespace)
+        claim = self.member.claim_read(key, namespace=self.namespace.id)
         if claim and claim.is_reader and (work := self._admit(claim.hash, None, request)):
             await self._serve(work, key, claim, request, send)
             return True
@@ -204,7 +238,9 @@ class Relay:
         self, work: Work, key: bytes, claim: Claim | ReadClaim | None, request: Request, send: Send
     ) -> None:
         def begin(cost: int) -> Load | None:
-            return self.member.begin(claim, key, cost, read=self.options.reads.match(request)) if claim else None
+            return (
+                self.member.begin(claim, key, cost, read=self.namespace.rules.reads.match(request)) if claim else None
+            )
 
         async def handle(receive: Receive, send: Send) -> None:
             await AppCall(request, begin, self.limit, receive, send).run(self.app, work.kind is Kind.STREAM)

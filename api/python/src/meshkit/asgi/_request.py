@@ -4,6 +4,8 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, MutableMapping
 from typing import Any
 
+from meshkit.asgi._framing import FramingError, body_length, with_length
+
 Scope = MutableMapping[str, Any]
 Message = MutableMapping[str, Any]
 Receive = Callable[[], Awaitable[Message]]
@@ -14,6 +16,7 @@ Header = tuple[bytes, bytes]
 NOT_OWNER = (b"mesh-refused", b"not_owner")
 OVERLOADED = (b"mesh-refused", b"overloaded")
 RETRY_AFTER = (b"retry-after", b"1")
+CLOSE = (b"connection", b"close")
 # WSGI adapters do not distinguish these two.
 RESERVED_PREFIXES = (b"mesh-", b"mesh_")
 # All peers agree on it: a receiver refuses a body up to this size, because its sender can repeat it.
@@ -30,7 +33,8 @@ class HttpError(Exception):
 
 
 class OverloadError(HttpError):
-    def __init__(self) -> None:
+    def __init__(self, is_of_other_peer: bool = False) -> None:
+        self.is_of_other_peer = is_of_other_peer
         detail = "cannot serve the request: too many others wait for the service (max_requests)"
         super().__init__(503, detail, RETRY_AFTER, OVERLOADED)
 
@@ -143,7 +147,7 @@ class Body:
 
 
 class Request:
-    """Separates the `Mesh-*` headers from the others."""
+    """Separates the `Mesh-*` headers from the others. Raises HttpError if the end of the body is in doubt."""
 
     def __init__(self, scope: Scope, receive: Receive) -> None:
         self.scope = scope
@@ -151,13 +155,14 @@ class Request:
         self.mesh = {name: value.decode("latin-1") for name, value in scope["headers"] if name.startswith(b"mesh-")}
         self.is_forwarded = b"mesh-hop" in self.mesh
         self.is_nested = b"mesh-nested" in self.mesh
-        self.is_backlog = self.is_forwarded and b"mesh-backlog" in self.mesh
+        self.is_backlog = False
         """True if it was held for long. Such requests arrive together, and would make their shard look hot."""
         self.sender_fence = ""
         """The fence of the route by which a peer has sent it here, if this peer may pass it on."""
         # The path as the client sent it: uvicorn prepends its --root-path.
         self.path: bytes = scope["raw_path"].removeprefix(scope.get("root_path", "").encode())
         self.body = Body(receive, self._length())
+        self.headers = with_length(self.headers, self.body.length)
 
     def values(self, name: bytes) -> list[bytes]:
         return [value for found, value in self.headers if found == name]
@@ -167,6 +172,16 @@ class Request:
         return self.scope.get("method") == "OPTIONS" and all(map(self.values, names))
 
     def _length(self) -> int | None:
-        if lengths := self.values(b"content-length"):
-            return int(lengths[0])
-        return None if self.values(b"transfer-encoding") or self.scope.get("http_version", "1.1") >= "2" else 0
+        version = self.scope.get("http_version", "1.1")
+        is_chunked = bool(self.values(b"transfer-encoding"))
+        try:
+            if is_chunked and version == "1.0":
+                raise FramingError("HTTP/1.0 has no Transfer-Encoding")
+            length = body_length(self.headers)
+        except FramingError as error:
+            # The start of the connection's next request is in doubt too.
+            raise HttpError(error.status, f"cannot read the request: {error}", CLOSE) from None
+
+        if length is None and not is_chunked and version < "2":
+            return 0
+        return length

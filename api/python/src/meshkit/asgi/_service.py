@@ -3,9 +3,12 @@
 import asyncio
 from collections.abc import Callable
 
-from meshkit._member.counts import TIMEOUT_MIN_S
 from meshkit._member.work import Work as Load
+from meshkit.asgi._framing import without_overridden_length
 from meshkit.asgi._request import NOT_OWNER, App, Message, OverloadError, Receive, Request, Send, is_event_stream
+
+# Watching for a client's departure needs a task, which a quick request should not pay for.
+_WATCH_AFTER_S = 0.5
 
 
 class RequestLimit:
@@ -62,7 +65,7 @@ class AppCall:
                 self._load.end()
 
     def _watch_later(self) -> asyncio.Handle:
-        return asyncio.get_running_loop().call_later(TIMEOUT_MIN_S, self._watch)
+        return asyncio.get_running_loop().call_later(_WATCH_AFTER_S, self._watch)
 
     def _watch(self) -> None:
         """Notices a client that gives up on a slow handler."""
@@ -90,7 +93,7 @@ class AppCall:
         if message["type"] == "http.response.start":
             # A peer would take the application's `Mesh-Refused` for the middleware's, and repeat the request.
             headers = [header for header in message.get("headers", ()) if header[0].lower() != NOT_OWNER[0]]
-            message = {**message, "headers": headers}
+            message = {**message, "headers": without_overridden_length(headers)}
             self._note_answer(has_failed=message["status"] >= 500)
             if is_event_stream(headers):
                 self._become_stream()

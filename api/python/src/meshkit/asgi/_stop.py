@@ -9,6 +9,7 @@ from contextlib import asynccontextmanager, suppress
 from dataclasses import replace
 from time import monotonic
 
+from meshkit._errors import MeshError
 from meshkit._member.member import AsyncMember
 from meshkit._tasks import cancel, within
 from meshkit.asgi._drain import RequestDrainer
@@ -73,13 +74,34 @@ class WorkerStop:
             # No other peer takes these requests, so the application must outlast the server's socket.
             await self._close_server(self._linger)
         is_drained = await self._drainer.drain_all(with_keyless=True)
-        try:
-            await within(self._member._options.listener_timeout, self._app.signal("shutdown"))
-        except TimeoutError:
-            _log.error("cancelling the application's shutdown: it exceeded listener_timeout")
-            self._app.task.cancel()
+        if failure := await self._await_shutdown():
+            await self._report_unsaved(failure)
         if not is_drained:
             await self._runner.exit()
+
+    async def _await_shutdown(self) -> str | None:
+        """Returns the reason why the application's shutdown has not run to its end."""
+        limit = self._member._options.listener_timeout
+        try:
+            reply = await within(limit, self._app.signal("shutdown"))
+        except TimeoutError:
+            failure = f"the application's shutdown was cancelled after {limit:g} s (listener_timeout)"
+            self._app.abort_shutdown(failure)
+            return failure
+        return "the application's shutdown failed" if reply["type"] == "lifespan.shutdown.failed" else None
+
+    async def _report_unsaved(self, failure: str) -> None:
+        """The hand-over that follows would otherwise look like an orderly one."""
+        _log.error("changes may be lost: %s", failure)
+        namespace = self._drainer.namespace
+        ranges = [shard.range for shard in self._member.shards if shard.namespace == namespace]
+        if not ranges:
+            return
+
+        try:
+            await self._runner.shared.wire.report_unsaved(self._member.id, namespace, ranges, failure)
+        except MeshError as error:
+            _log.warning("cannot tell the mesh that changes may be lost: %s", error)
 
     def _note_server_closed(self) -> None:
         if not self._server_closed.is_set():
