@@ -1,11 +1,14 @@
-//! The listener of `--admin`: probes, metrics, hot keys, and the lookup for gateways.
+//! The listener of `--admin`: probes, metrics, awake and hot keys, and the lookup for gateways.
 
 use std::sync::{
     Arc, OnceLock,
     atomic::{AtomicBool, Ordering},
 };
 
-use http::{HeaderValue, Request, Response, StatusCode, Uri, header::CONTENT_TYPE};
+use http::{
+    HeaderValue, Request, Response, StatusCode, Uri,
+    header::{CONTENT_TYPE, HOST},
+};
 use hyper::body::Incoming;
 
 use crate::{
@@ -13,16 +16,24 @@ use crate::{
         headers,
         reply::{Body, text},
     },
+    key::Message,
     report::Reporter,
     routing::Relay,
 };
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
-pub(crate) fn readiness(is_ready: bool) -> Response<Body> {
-    match is_ready {
-        true => text(StatusCode::OK, "ready"),
-        false => text(StatusCode::SERVICE_UNAVAILABLE, "starting or stopping"),
+/// A relay whose shard map has stopped would send requests to former owners, so it is not ready.
+pub(crate) fn readiness(is_serving: bool, relay: Option<&Relay>) -> Response<Body> {
+    if !is_serving {
+        return text(StatusCode::SERVICE_UNAVAILABLE, "starting or stopping");
+    }
+    match relay.and_then(Relay::stuck_map) {
+        Some(why) => text(
+            StatusCode::SERVICE_UNAVAILABLE,
+            &format!("the shard map is out of date: {why}"),
+        ),
+        None => text(StatusCode::OK, "ready"),
     }
 }
 
@@ -49,7 +60,7 @@ impl Admin {
     pub fn respond(&self, request: &Request<Incoming>) -> Response<Body> {
         match request.uri().path() {
             "/livez" => text(StatusCode::OK, "alive"),
-            "/readyz" => readiness(self.is_ready.load(Ordering::Relaxed)),
+            "/readyz" => readiness(self.is_ready.load(Ordering::Relaxed), self.relay.get().map(Arc::as_ref)),
             "/metrics" => {
                 let mut response = text(StatusCode::OK, self.reporter.encode_metrics().trim_end());
                 response
@@ -57,6 +68,13 @@ impl Admin {
                     .insert(CONTENT_TYPE, HeaderValue::from_static(OPEN_METRICS));
                 response
             }
+            "/keys" => match self.relay.get().and_then(|relay| relay.keys.as_ref()) {
+                Some(keys) => text(StatusCode::OK, keys.describe().trim_end()),
+                None => text(
+                    StatusCode::NOT_FOUND,
+                    "only an agent with --per-key has awake keys, once it has joined",
+                ),
+            },
             "/hot-keys" => match self.reporter.hot_keys() {
                 Some(table) => text(StatusCode::OK, &table),
                 None => text(StatusCode::FORBIDDEN, "keys are shown only with --hot-keys"),
@@ -64,12 +82,13 @@ impl Admin {
             path if path == "/locate" || path.starts_with("/locate/") => self.locate(request),
             _ => text(
                 StatusCode::NOT_FOUND,
-                "the paths are /readyz, /livez, /metrics, /hot-keys and /locate",
+                "the paths are /readyz, /livez, /metrics, /keys, /hot-keys and /locate",
             ),
         }
     }
 
     /// Returns the owner for a gateway's original request. Its target is in a header, or follows `/locate`.
+    /// Its host is in `X-Forwarded-Host`, if the gateway has replaced `Host`.
     fn locate(&self, request: &Request<Incoming>) -> Response<Body> {
         let Some(relay) = self.relay.get() else {
             return text(StatusCode::SERVICE_UNAVAILABLE, "no shard map is loaded");
@@ -87,9 +106,20 @@ impl Admin {
             return text(StatusCode::BAD_REQUEST, "the original request's target is invalid");
         };
         let method = header(["x-original-method", "x-forwarded-method"]).and_then(|method| method.parse().ok());
-        let route = match relay.key_of(&target, request.headers()) {
-            Ok(Some(key)) => relay.locate(&key, method.as_ref(), target.path(), request.headers()),
-            Ok(None) => return text(StatusCode::BAD_REQUEST, &relay.missing_key()),
+        let rules = relay.rules();
+        let is_read = method.is_some_and(|method| rules.names_read(&method, target.path(), request.headers()));
+        let mut headers = request.headers().clone();
+        if let Some(host) = headers.remove("x-forwarded-host") {
+            headers.insert(HOST, host);
+        }
+        let message = Message {
+            target: &target,
+            headers: &headers,
+            body: None,
+        };
+        let route = match rules.key_of(message) {
+            Ok(Some(key)) => relay.locate(&key, is_read),
+            Ok(None) => return text(StatusCode::BAD_REQUEST, &rules.describe_missing_key()),
             Err(why) => return text(StatusCode::BAD_REQUEST, &why),
         };
         match route {

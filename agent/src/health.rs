@@ -8,7 +8,7 @@ use std::{
 
 use bytes::Bytes;
 use clap::Args;
-use http::{Method, Request, Version, header::CONTENT_TYPE, uri::PathAndQuery};
+use http::{HeaderMap, Method, Request, Response, Version, header::CONTENT_TYPE, uri::PathAndQuery};
 use http_body_util::{BodyExt as _, Limited};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -22,6 +22,7 @@ use crate::{
         client::{Client, SendError},
         replay::Attempt,
     },
+    telemetry::Telemetry,
 };
 
 const CHECK_TIMEOUT: Duration = Duration::from_secs(1);
@@ -60,24 +61,40 @@ pub(crate) struct HealthOptions {
 /// The signs of life of a process.
 #[derive(Default)]
 pub(crate) struct Progress {
-    has_request: AtomicBool,
+    /// True from a request until the process next sends anything.
+    owes_response: AtomicBool,
+    /// True if it has sent anything since the last look.
     has_response: AtomicBool,
+    has_ever_responded: AtomicBool,
+    /// Some servers never close a connection, so their silence under the TCP check proves nothing.
+    has_answered_check: AtomicBool,
 }
 
 impl Progress {
     /// Forgets an earlier process at the same address.
     pub fn reset(&self) {
-        self.has_request.store(false, Ordering::Relaxed);
-        self.has_response.store(false, Ordering::Relaxed);
+        for sign in [
+            &self.owes_response,
+            &self.has_response,
+            &self.has_ever_responded,
+            &self.has_answered_check,
+        ] {
+            sign.store(false, Ordering::Relaxed);
+        }
     }
 
     pub fn note_request(&self) {
-        self.has_request.store(true, Ordering::Relaxed);
+        self.owes_response.store(true, Ordering::Relaxed);
+    }
+
+    pub fn owes_response(&self) -> bool {
+        self.owes_response.load(Ordering::Relaxed)
     }
 
     /// Records that the process has sent a part of a response.
     pub fn note(&self) {
         self.has_response.store(true, Ordering::Relaxed);
+        self.owes_response.store(false, Ordering::Relaxed);
     }
 }
 
@@ -110,10 +127,16 @@ pub(crate) struct Sickness {
 }
 
 impl HealthOptions {
-    /// Waits until a process fails its checks, or answers nothing.
-    pub async fn watch(&self, client: &Client, address: &str, progress: &Progress, on_stall: OnStall<'_>) -> Sickness {
-        // Some servers never close a connection, so their silence under the TCP check proves nothing.
-        let can_answer = AtomicBool::new(!matches!(self.health, Check::Tcp));
+    /// Waits until a process fails its checks, or answers nothing. Each response updates `telemetry`.
+    pub async fn watch(
+        &self,
+        client: &Client,
+        address: &str,
+        progress: &Progress,
+        telemetry: &Telemetry,
+        on_stall: OnStall<'_>,
+    ) -> Sickness {
+        let can_answer = || !matches!(self.health, Check::Tcp) || progress.has_answered_check.load(Ordering::Relaxed);
         let is_check_waiting = AtomicBool::new(false);
         let failing = async {
             let mut failures = 0;
@@ -122,9 +145,10 @@ impl HealthOptions {
                 let checked = timeout(self.health_timeout / 2, self.health.probe(client, address)).await;
                 is_check_waiting.store(checked.is_err(), Ordering::Relaxed);
                 match checked {
-                    Ok(Ok(())) => {
+                    Ok(Ok(headers)) => {
+                        telemetry.update(&headers);
                         failures = 0;
-                        can_answer.store(true, Ordering::Relaxed);
+                        progress.has_answered_check.store(true, Ordering::Relaxed);
                         progress.note();
                     }
                     Ok(Err(why)) if failures + 1 == self.health_failures => return why,
@@ -138,13 +162,15 @@ impl HealthOptions {
         let silent = async {
             let step = SILENCE_STEP_MAX.min(self.health_timeout / SILENCE_STEPS);
             let (mut silence, mut waited) = (Duration::ZERO, Duration::ZERO);
-            let (mut has_answered, mut stall) = (false, None);
+            let mut stall = None;
             while silence < self.health_timeout {
                 sleep(step).await;
-                let owes_first_answer = !has_answered && progress.has_request.load(Ordering::Relaxed);
+                let owes_first_answer =
+                    !progress.has_ever_responded.load(Ordering::Relaxed) && progress.owes_response();
                 if progress.has_response.swap(false, Ordering::Relaxed) {
-                    (silence, waited, has_answered, stall) = (Duration::ZERO, Duration::ZERO, true, None);
-                } else if owes_first_answer || can_answer.load(Ordering::Relaxed) {
+                    progress.has_ever_responded.store(true, Ordering::Relaxed);
+                    (silence, waited, stall) = (Duration::ZERO, Duration::ZERO, None);
+                } else if owes_first_answer || can_answer() {
                     silence += step;
                     waited += step * u32::from(is_check_waiting.load(Ordering::Relaxed));
                 }
@@ -188,23 +214,25 @@ impl Check {
     /// Returns the reason why the service at `address` is not healthy, as an error.
     pub async fn run(&self, client: &Client, address: &str) -> Result<(), String> {
         let checked = timeout(CHECK_TIMEOUT, self.ask(client, address)).await;
-        checked.unwrap_or_else(|_| Err(format!("{address} has not responded within {CHECK_TIMEOUT:?}")))
+        let responded = checked.map_err(|_| format!("{address} has not responded within {CHECK_TIMEOUT:?}"))?;
+        responded.map(drop)
     }
 
     /// Waits for an answer of the process itself. The kernel accepts connections for a frozen one too, but never closes them.
-    async fn probe(&self, client: &Client, address: &str) -> Result<(), String> {
+    async fn probe(&self, client: &Client, address: &str) -> Result<HeaderMap, String> {
         let Self::Tcp = self else {
             return self.ask(client, address).await;
         };
         let mut stream = connect(address).await?;
         stream.shutdown().await.ok();
         stream.read_u8().await.ok();
-        Ok(())
+        Ok(HeaderMap::new())
     }
 
-    async fn ask(&self, client: &Client, address: &str) -> Result<(), String> {
+    /// Returns the headers of a healthy response.
+    async fn ask(&self, client: &Client, address: &str) -> Result<HeaderMap, String> {
         let request = match self {
-            Self::Tcp => return connect(address).await.map(drop),
+            Self::Tcp => return connect(address).await.map(|_| HeaderMap::new()),
             Self::Http(path) => Request::get(path.clone()).body(Attempt::default()),
             Self::Grpc => Request::builder()
                 .method(Method::POST)
@@ -214,11 +242,11 @@ impl Check {
                 .header("te", "trailers")
                 .body(Bytes::from_static(GRPC_REQUEST).into()),
         };
-        let body = call(client, address, request).await?;
-        match !matches!(self, Self::Grpc) || body == GRPC_SERVING {
-            true => Ok(()),
-            false => Err(format!("the gRPC health service at {address} does not report SERVING")),
+        let (head, body) = call(client, address, request).await?.into_parts();
+        if matches!(self, Self::Grpc) && body != GRPC_SERVING {
+            return Err(format!("the gRPC health service at {address} does not report SERVING"));
         }
+        Ok(head.headers)
     }
 }
 
@@ -227,24 +255,23 @@ async fn connect(address: &str) -> Result<TcpStream, String> {
     connected.map_err(|error| format!("cannot connect to {address}: {error}"))
 }
 
-/// Sends a request of the agent's own. Returns the body of a response with a status of 2xx, if that is short.
+/// Sends a request of the agent's own. Returns a response with a status of 2xx, and its body if that is short.
 pub(crate) async fn call(
     client: &Client,
     address: &str,
     request: http::Result<Request<Attempt>>,
-) -> Result<Bytes, String> {
+) -> Result<Response<Bytes>, String> {
     let (head, body) = request.map_err(|error| error.to_string())?.into_parts();
     let path = head.uri.path().to_owned();
     let response = client.send(address, head, body).await;
     let response = response.map_err(SendError::why)?;
-    let status = response.status();
-    let body = Limited::new(response.into_body(), 1_024).collect().await;
+    let (head, body) = response.into_parts();
+    let status = head.status;
+    let body = Limited::new(body, 1_024).collect().await;
     let body = body.map(|body| body.to_bytes()).unwrap_or_default();
-    match status.is_success() {
-        true => Ok(body),
-        false => Err(format!(
-            "{path} responded with {status} {}",
-            String::from_utf8_lossy(body.trim_ascii()).escape_debug()
-        )),
+    if !status.is_success() {
+        let text = String::from_utf8_lossy(body.trim_ascii());
+        return Err(format!("{path} responded with {status} {}", text.escape_debug()));
     }
+    Ok(Response::from_parts(head, body))
 }

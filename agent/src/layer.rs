@@ -23,6 +23,7 @@ use api_client::{
 };
 use futures::future::BoxFuture;
 use http::{Request, Response};
+use statemachine_rules::requests::Rules;
 use tokio::{
     sync::OnceCell,
     time::{Instant, sleep},
@@ -34,10 +35,10 @@ use crate::{
     admin::readiness,
     custody::{Custody, KEYS, Limits, Purpose},
     http::tls::TlsOptions,
-    options::{REQUESTS_MAX, Rules},
+    options::{NoKey, Preflight, REQUESTS_MAX, Settings},
     report::{Cause, Reporter},
     routing::{
-        Call, Failure, Namespace, Outcome, Relay, Serve,
+        Call, Failure, Namespace, Outcome, Relay, Role, Serve,
         exchange::{Detachable, Exchange},
         running::Running,
     },
@@ -48,10 +49,12 @@ use crate::{
 const LIMIT_MAX: Duration = Duration::from_secs(365 * 86_400);
 
 /// The settings of a [`ShardLayer`].
+///
+/// If the namespace declares keys, reads or streams, that list applies, and the one here must be empty or agree with it.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct Options {
-    /// The places of a request's key: `header:NAME`, `path:N`, `query:NAME` or `cookie:NAME`. The first match wins.
+    /// The places of a request's key, as in `mesh agent --key`, such as `path:2`. The first match wins.
     pub keys: Vec<String>,
     /// The requests that a hot key's readers may serve: `METHOD` or `METHOD:/PATH`. By default, there are none.
     pub reads: Vec<String>,
@@ -84,11 +87,11 @@ pub struct Options {
     pub counts_keys: bool,
 }
 
-impl Options {
-    /// Returns the defaults, with one place of the key. In `/orders/42`, `path:2` is `42`.
-    pub fn key(place: impl Into<String>) -> Self {
+impl Default for Options {
+    /// Returns the defaults, for a namespace that declares the place of its keys.
+    fn default() -> Self {
         Self {
-            keys: vec![place.into()],
+            keys: Vec::new(),
             reads: Vec::new(),
             streams: Vec::new(),
             namespace: None,
@@ -105,27 +108,30 @@ impl Options {
             counts_keys: false,
         }
     }
+}
 
-    fn rules(&self) -> Result<Rules> {
-        let parse = |place: &String| {
-            let invalid = |hint| Error::invalid(format!("`{place}` is not a key's place"), hint);
-            place.parse().map_err(invalid)
-        };
-        let parse_rule = |rule: &String| {
-            let invalid = |hint| Error::invalid(format!("`{rule}` is not a rule for reads or streams"), hint);
-            rule.parse().map_err(invalid)
-        };
-        Ok(Rules {
-            keys: self.keys.iter().map(parse).collect::<Result<_>>()?,
-            reads: self.reads.iter().map(parse_rule).collect::<Result<_>>()?,
-            streams: self.streams.iter().map(parse_rule).collect::<Result<_>>()?,
-            takes_keyless: self.serves_keyless,
-            has_one_service: true,
+impl Options {
+    /// Returns the defaults, with one place of the key. In `/orders/42`, `path:2` is `42`.
+    pub fn key(place: impl Into<String>) -> Self {
+        Self {
+            keys: vec![place.into()],
+            ..Self::default()
+        }
+    }
+
+    fn settings(&self) -> Settings {
+        Settings {
+            no_key: if self.serves_keyless {
+                NoKey::Local
+            } else {
+                NoKey::Refuse
+            },
+            preflight: Preflight::Local,
             requests_max: self.max_requests,
             hold: self.hold.min(LIMIT_MAX),
             drain: self.drain,
             response_timeout: self.response_timeout.min(LIMIT_MAX),
-        })
+        }
     }
 }
 
@@ -150,15 +156,21 @@ impl ShardLayer {
     /// Loads the shard map, and joins. The peer's endpoint is the address at which other peers reach the server.
     ///
     /// # Errors
-    /// An option is invalid, the namespace is missing or another service's, or the peer cannot join.
+    /// An option is invalid or contradicts the namespace, the namespace is missing or another service's, or the peer cannot join.
     pub async fn join(mut join: Join, options: Options) -> Result<Self> {
         let tls = TlsOptions {
             tls_ca: options.tls_ca.clone(),
             ..TlsOptions::default()
         };
-        let (rules, peers) = (options.rules()?, crate::http::client::Client::new(&tls)?);
+        let own_rules = Rules::new(&options.keys, &options.reads, &options.streams);
+        let own_rules = own_rules.map_err(|why| Error::invalid("cannot use the layer's request rules", why))?;
+        let peers = crate::http::client::Client::new(&tls)?;
+
         let (service, client) = join.target()?;
-        let namespace = Namespace::connect(&client, service, options.namespace.as_deref().unwrap_or(service)).await?;
+        let namespace = Namespace::connect(&client, options.namespace.as_deref().unwrap_or(service)).await?;
+        namespace.check_service(service)?;
+        let followed = namespace.follow(own_rules, Role::Peer).await?;
+
         let access_log = options.access_log.as_deref();
         let reporter = Reporter::new(Some(service), &namespace.name, access_log, options.counts_keys)?;
         let limits = Limits {
@@ -171,11 +183,16 @@ impl ShardLayer {
         if options.namespace.is_some() || !join.has_listener() {
             join = join.only_namespace(&namespace.name);
         }
-        let join = join.drain(Arc::new(Handlers(Arc::clone(&custody))));
-        let member = join.await?;
+        let endpoint = join.endpoint().to_owned();
+        let member = join
+            .request_rules(&namespace.name, followed.rules.for_join())
+            .drain(Arc::new(Handlers(Arc::clone(&custody))))
+            .await?;
+
         reporter.on_join(member.id(), member.serving(), Arc::clone(&custody));
+        let relay = Relay::new(options.settings(), &namespace, followed, peers, Arc::clone(&reporter));
         Ok(Self(Arc::new(Shared {
-            relay: Relay::of_peer(rules, namespace, member.clone(), custody, peers, Arc::clone(&reporter)),
+            relay: relay.with_peer(member.clone(), endpoint, custody),
             member,
             reporter,
             options,
@@ -235,13 +252,13 @@ impl Drain for Handlers {
         Box::pin(Arc::clone(&self.0).before_move(shard.clone()))
     }
 
-    fn before_stop(&self, shard: &Shard, _: StopReason) -> BoxFuture<'static, ()> {
-        let (custody, scope) = (Arc::clone(&self.0), self.0.scope(shard));
-        let drained = Arc::clone(&custody).before_stop(shard.clone());
+    fn before_stop(&self, shard: &Shard, reason: StopReason) -> BoxFuture<'static, ()> {
+        let (custody, keys) = (Arc::clone(&self.0), self.0.keys_of(shard));
+        let drained = Arc::clone(&custody).before_stop(shard.clone(), reason);
         Box::pin(async move {
             drained.await;
-            if let Some(scope) = scope {
-                custody.cut_all(&scope).await;
+            if let Some(keys) = keys {
+                custody.cut_all(&keys).await;
             }
         })
     }
@@ -251,14 +268,14 @@ impl Drain for Handlers {
     }
 
     fn on_hand_over(&self, deadline: Instant) {
-        self.0.on_hand_over(deadline);
+        self.0.begin_hand_over(deadline);
     }
 
     fn before_leave(&self) -> BoxFuture<'static, DrainGuard> {
         let custody = Arc::clone(&self.0);
         Box::pin(async move {
             let gate = custody.add_gate(KEYS, Purpose::Move);
-            gate.verdict().await;
+            gate.drained().await;
             custody.cut_all(&KEYS).await;
             custody.on_exit(&KEYS);
             Box::new(gate) as DrainGuard
@@ -302,7 +319,7 @@ where
         Box::pin(async move {
             if shared.options.ready_path.as_deref() == Some(request.uri().path()) {
                 shared.placeable.get_or_init(|| shared.member.placeable()).await;
-                return Ok(readiness(shared.is_ready.load(Ordering::Relaxed)));
+                return Ok(readiness(shared.is_ready.load(Ordering::Relaxed), Some(&shared.relay)));
             }
             let mut handler = Handler { inner, error: None };
             let response = shared.relay.handle(request, None, &mut handler).await;

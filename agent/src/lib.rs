@@ -21,9 +21,13 @@ mod report;
 mod routing;
 mod rule;
 mod signals;
+mod telemetry;
 
 pub use self::{
     lifecycle::{run_agent, run_proxy},
     options::{AgentOptions, PORT_PLACEHOLDER, ProxyOptions},
-    process::keeper::{run as run_keeper, supervise},
+    process::keeper::{
+        spawner::{SPAWNER_ARGUMENT, run_spawner},
+        supervise,
+    },
 };

@@ -8,6 +8,7 @@ use api_client::{
 };
 use clap::{Args, ValueEnum};
 use http::{Uri, uri::Authority};
+use statemachine_rules::requests::{NONE, Rules};
 
 use crate::{
     address,
@@ -23,6 +24,10 @@ pub(crate) const MARGIN: Duration = Duration::from_secs(5);
 pub(crate) const REQUESTS_MAX: NonZeroUsize = NonZeroUsize::new(10_000).unwrap();
 /// The text in a command that the agent replaces with a free port.
 pub const PORT_PLACEHOLDER: &str = "{port}";
+pub(crate) const KEY_PLACEHOLDER: &str = "{key}";
+/// Each process needs one of the 4,536 ports above Linux's range for outgoing connections.
+const KEYS_MAX: i64 = 4_000;
+const NOT_PER_KEY: [&str; 6] = ["per_shard", "upstream", "reads", "cache", "hooks", "shards_file"];
 const NUMBERS_CHANGE: &str = "the command has {shard}, but the numbers of an elastic namespace change at each split";
 
 /// Arguments of `mesh agent`.
@@ -34,6 +39,9 @@ pub struct AgentOptions {
     /// The namespace to serve [default: the service's name]
     #[arg(long, value_name = "NAME")]
     pub(crate) namespace: Option<String>,
+    /// Run one process for each key, from its first request until it is idle; the command needs {port}, and may have {key}. --admin lists them at /keys
+    #[arg(long, conflicts_with_all = NOT_PER_KEY)]
+    pub(crate) per_key: bool,
     /// Run one process for each owned shard; the command may have {shard} and {namespace}, and with --listen it needs {port}
     #[arg(long, conflicts_with_all = ["upstream", "reads", "cache", "hooks"])]
     pub(crate) per_shard: bool,
@@ -46,10 +54,14 @@ pub struct AgentOptions {
     /// The address at which others reach --listen [default: this machine's address toward the mesh]
     #[arg(long, value_name = "HOST:PORT", value_parser = api_input::address::bracket)]
     pub(crate) advertise: Option<String>,
-    /// Send a request without a key to the local service, or refuse it with 400
-    #[arg(long, value_name = "HOW", value_enum, default_value = "refuse")]
-    #[arg(help_heading = "Routing")]
-    pub(crate) no_key: NoKey,
+    /// Stop a key's process after this long without a request or an open stream
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = positive_duration)]
+    #[arg(requires = "per_key", conflicts_with_all = NOT_PER_KEY, help_heading = "One process for each key")]
+    pub(crate) idle: Duration,
+    /// The most processes at a time. A further key replaces the one that has been idle longest, or else gets 503
+    #[arg(long, value_name = "N", default_value = "100", value_parser = clap::value_parser!(u16).range(1..=KEYS_MAX))]
+    #[arg(requires = "per_key", conflicts_with_all = NOT_PER_KEY, help_heading = "One process for each key")]
+    pub(crate) max_keys: u16,
     /// Refuse further requests with 503 while the service has this many to answer; open streams do not count
     #[arg(long, value_name = "N", default_value_t = REQUESTS_MAX, help_heading = "Routing")]
     max_requests: NonZeroUsize,
@@ -75,7 +87,7 @@ pub struct AgentOptions {
     pub(crate) settle: Duration,
     #[command(flatten)]
     pub(crate) health: HealthOptions,
-    /// Ask for this lease, up to the mesh's `presence.lease`. A short one replaces a frozen machine sooner, and a long one outlasts longer outages of the mesh
+    /// Ask for a shorter lease than the namespace's. A short one replaces a frozen machine sooner, and a long one outlasts longer outages of the mesh
     #[arg(long, value_name = "DURATION", value_parser = duration, help_heading = "Placement and recovery")]
     pub(crate) lease: Option<Duration>,
     /// After a crash, keep the shards this long for an agent with the same name
@@ -113,17 +125,26 @@ pub struct ProxyOptions {
 
 #[derive(Debug, Args)]
 pub(crate) struct RoutingOptions {
-    /// The place of a request's key: header:NAME, path:N, query:NAME or cookie:NAME; repeatable, the first match wins
+    /// The place of a request's key: host:N, path:N, path:/PATTERN, header:NAME, query:NAME, cookie:NAME or json:/POINTER; repeatable, the first match wins [default: the namespace's]
     // It replaces the global flag `--key`, and the parser needs both to have one type.
-    #[arg(long, value_name = "PLACE", value_parser = |text: &str| text.parse::<KeySource>().map(|_| PathBuf::from(text)))]
+    #[arg(long, value_name = "PLACE", value_parser = key_rule)]
     #[arg(help_heading = "Routing")]
     key: Vec<PathBuf>,
-    /// Requests that a hot key's readers may serve: METHOD or METHOD:/PATH; repeatable [default: none]
-    #[arg(long, value_name = "RULE", help_heading = "Routing")]
-    reads: Vec<RequestRule>,
-    /// Requests that a move may cut, such as long polls: METHOD or METHOD:/PATH; repeatable [default: none]
-    #[arg(long, value_name = "RULE", help_heading = "Routing")]
-    streams: Vec<RequestRule>,
+    /// The fate of a request without a key
+    #[arg(
+        long,
+        value_name = "HOW",
+        value_enum,
+        default_value = "refuse",
+        help_heading = "Routing"
+    )]
+    pub no_key: NoKey,
+    /// Requests that a hot key's readers may serve: METHOD or METHOD:/PATH; repeatable [default: the namespace's]
+    #[arg(long, value_name = "RULE", value_parser = request_rule, help_heading = "Routing")]
+    reads: Vec<String>,
+    /// Requests that a move may cut, such as long polls: METHOD, METHOD:/PATH or 'METHOD:/PATH HEADER=VALUE'; repeatable [default: the namespace's]
+    #[arg(long, value_name = "RULE", value_parser = request_rule, help_heading = "Routing")]
+    streams: Vec<String>,
     /// The address for /readyz, /livez, /metrics and /locate
     #[arg(long, value_name = "ADDRESS", value_parser = address::listener)]
     pub admin: Option<SocketAddr>,
@@ -152,19 +173,25 @@ pub(crate) struct RoutingOptions {
     pub tls: TlsOptions,
 }
 
-/// The keys' places, the reads, and the time limits.
-pub(crate) struct Rules {
-    pub keys: Vec<KeySource>,
-    pub reads: Vec<RequestRule>,
-    pub streams: Vec<RequestRule>,
-    /// True if a request without a key is served here.
-    pub takes_keyless: bool,
-    /// False in a proxy, and if each shard has a process.
-    pub has_one_service: bool,
+/// The limits of a relay.
+pub(crate) struct Settings {
+    pub no_key: NoKey,
+    pub preflight: Preflight,
     pub requests_max: usize,
     pub hold: Duration,
     pub drain: Duration,
     pub response_timeout: Duration,
+}
+
+/// The process that answers a browser's CORS preflight without a key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Preflight {
+    /// This peer's one service.
+    Local,
+    /// The process to which its path would lead as a key.
+    ByPath,
+    /// None, because that would start a process for a key that does not exist.
+    Refused,
 }
 
 impl AgentOptions {
@@ -172,13 +199,19 @@ impl AgentOptions {
         self.namespace.as_ref().unwrap_or(&self.service)
     }
 
-    pub(crate) fn rules(&self) -> Result<Rules> {
-        Ok(Rules {
-            takes_keyless: self.no_key == NoKey::Local,
-            has_one_service: !self.per_shard,
+    pub(crate) fn settings(&self) -> Settings {
+        let preflight = if self.per_key {
+            Preflight::Refused
+        } else if self.per_shard {
+            Preflight::ByPath
+        } else {
+            Preflight::Local
+        };
+        Settings {
+            preflight,
             requests_max: self.max_requests.get(),
-            ..self.routing.rules()?
-        })
+            ..self.routing.settings()
+        }
     }
 
     /// Makes `port` the service's: in its command, and as `--upstream`.
@@ -189,8 +222,13 @@ impl AgentOptions {
         }
     }
 
-    fn has_placeholder(&self, name: &str) -> bool {
-        self.per_shard && self.command.iter().any(|word| word.contains(name))
+    /// Returns true if each shard or each key has a process of its own.
+    pub(crate) fn has_pool(&self) -> bool {
+        self.per_shard || self.per_key
+    }
+
+    pub(crate) fn has_placeholder(&self, name: &str) -> bool {
+        self.has_pool() && self.command.iter().any(|word| word.contains(name))
     }
 
     /// Returns true if the service is told when a shard comes or goes, and so may load it without a request.
@@ -209,7 +247,7 @@ impl AgentOptions {
 
     /// Returns true if a process exits before any shard that it has served leaves.
     pub(crate) fn exits_first(&self) -> bool {
-        self.per_shard || (self.cache == Some(Cache::Restart) && !self.announces_shards())
+        self.has_pool() || (self.cache == Some(Cache::Restart) && !self.announces_shards())
     }
 
     /// Returns true if the service keeps values in memory, and no hook lets it save them.
@@ -225,20 +263,26 @@ impl AgentOptions {
                 "agents need TLS both on their listeners and between them",
                 "give --tls-cert, --tls-key and --tls-ca together",
             )
-        } else if !self.per_shard && is_exclusive && self.cache.is_none() {
+        } else if !self.has_pool() && is_exclusive && self.cache.is_none() {
             (
                 "--cache is missing, and a service that remembers a shard can lose updates",
-                "give --cache none if it keeps nothing between requests, or else token, hooks or restart",
+                "give --per-key for a process for each key. For one shared process, give --cache none if it keeps nothing \
+                 between requests, or else token, hooks or restart",
             )
-        } else if self.per_shard && is_routed && !self.has_placeholder(PORT_PLACEHOLDER) {
+        } else if self.has_pool() && is_routed && !self.has_placeholder(PORT_PLACEHOLDER) {
             (
                 "the command has no {port}",
                 "give each process its port, as in `-- env PORT={port} npm start`",
             )
-        } else if self.per_shard && is_routed && self.no_key == NoKey::Local {
+        } else if self.has_pool() && is_routed && self.routing.no_key == NoKey::Local {
             (
-                "a request without a key has no process under --per-shard",
-                "remove --no-key",
+                "a request without a key has no process under --per-shard or --per-key",
+                "remove --no-key, or give --no-key mint",
+            )
+        } else if self.per_key && self.has_placeholder("{shard}") {
+            (
+                "the command has {shard}, but each process serves one key",
+                "write {key} instead",
             )
         } else if !is_routed && !self.routing.key.is_empty() {
             (
@@ -279,25 +323,37 @@ impl RoutingOptions {
         self.stop_timeout.unwrap_or(STOP_WITHIN.max(self.drain + MARGIN))
     }
 
-    /// Returns the rules of a proxy.
-    pub fn rules(&self) -> Result<Rules> {
-        let keys = Vec::from_iter(self.key.iter().filter_map(|text| text.to_str()?.parse().ok()));
-        if keys.is_empty() {
-            let hint = "name the key's place, such as --key path:2 for /orders/42";
-            return Err(Error::invalid("cannot route requests: --key is missing", hint));
-        }
-        Ok(Rules {
-            keys,
-            reads: self.reads.clone(),
-            streams: self.streams.clone(),
-            takes_keyless: false,
-            has_one_service: false,
+    /// Returns the rules that the flags give. The namespace may declare more.
+    pub fn own_rules(&self) -> Result<Rules> {
+        let keys = Vec::from_iter(self.key.iter().map(|text| text.to_string_lossy().into_owned()));
+        Rules::new(&keys, &self.reads, &self.streams).map_err(|why| Error::invalid(why, ""))
+    }
+
+    /// Returns the settings of a proxy.
+    pub fn settings(&self) -> Settings {
+        Settings {
+            no_key: self.no_key,
+            preflight: Preflight::ByPath,
             requests_max: 0,
             hold: self.hold,
             drain: self.drain,
             response_timeout: self.response_timeout,
-        })
+        }
     }
+}
+
+fn key_rule(text: &str) -> std::result::Result<PathBuf, &'static str> {
+    if text != NONE {
+        text.parse::<KeySource>()?;
+    }
+    Ok(text.into())
+}
+
+fn request_rule(text: &str) -> std::result::Result<String, &'static str> {
+    if text != NONE {
+        text.parse::<RequestRule>()?;
+    }
+    Ok(text.to_owned())
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -314,6 +370,10 @@ pub(crate) enum Cache {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub(crate) enum NoKey {
+    /// It gets 400
     Refuse,
+    /// The service of any instance gets it
     Local,
+    /// The agent makes a new key, passes it in the header Mesh-New-Key, and sets the cookie of --key
+    Mint,
 }

@@ -79,6 +79,25 @@ def is_running(pid: int) -> bool:
     return False
 
 
+def parent(pid: int) -> int:
+    with suppress(OSError):
+        return int(Path(f"/proc/{pid}/stat").read_bytes().rsplit(b")")[-1].split()[1])
+    return 0
+
+
+def child(of: int, word: str) -> int:
+    """Waits for the child that has `word` as an argument."""
+
+    def find() -> int | None:
+        for path in Path("/proc").glob("[0-9]*"):
+            with suppress(OSError):
+                if parent(int(path.name)) == of and word in (path / "cmdline").read_text().split("\0"):
+                    return int(path.name)
+        return None
+
+    return wait_for(find)
+
+
 @dataclass
 class Agent:
     name: str

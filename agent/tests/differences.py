@@ -16,9 +16,10 @@ from typing import TypeVar
 
 import grpc
 import h11
+import pytest
 from agents import HERE, HOST, Agent, Service, free_port
 from calls import grpc_service, open_channel
-from devmesh import PATIENCE, ROOT
+from devmesh import PATIENCE, ROOT, run
 from exchanges import Call, Exchange, generate_grpc, generate_http
 from gateways import nginx
 from wire import Message, read_message
@@ -33,6 +34,7 @@ NGINX = """server {{
     proxy_buffers 8 16k;
     location / {{ proxy_set_header Host $http_host; {directives} }}
 }}"""
+MARATHON = str(HERE / "marathon.js")
 T = TypeVar("T")
 Address = tuple[str, int]
 
@@ -51,17 +53,21 @@ def combine(**sides: Message) -> Message:
 
 
 def observe_http(service: Service, address: Address, exchange: Exchange) -> Message:
+    with socket.create_connection(address, PATIENCE) as connection:
+        return observe_http_on(service, connection, exchange)
+
+
+def observe_http_on(service: Service, connection: socket.socket, exchange: Exchange) -> Message:
     """Returns the request as the service got it, and the response as the client got it."""
     (service.folder / "request").write_text("{}")
     (service.folder / "response").write_bytes(exchange.response)
     parser = h11.Connection(h11.CLIENT, 1 << 20)
     parser.send(h11.Request(method=exchange.method, target="/", headers=[("Host", "unused")]))
-    with socket.create_connection(address, PATIENCE) as connection:
-        try:
-            connection.sendall(exchange.request)
-            response = read_message(connection, parser)
-        except (ConnectionError, h11.RemoteProtocolError) as error:
-            response = {"failure": [repr(error)]}
+    try:
+        connection.sendall(exchange.request)
+        response = read_message(connection, parser)
+    except (ConnectionError, h11.RemoteProtocolError) as error:
+        response = {"failure": [repr(error)]}
     if response.get("status") == ["304"] and "Content-Length" in response:
         response["the length of a 304"] = response.pop("Content-Length")
     return combine(request=json.loads((service.folder / "request").read_text()), response=response)
@@ -150,6 +156,47 @@ def test_manual_lists_every_difference_in_grpc_calls(service: Service) -> None:
     calls = [generate_grpc(random) for _ in range(60)]
     unlisted = find_unlisted(service, agents, start_nginx(service, directives, "http2"), calls, observe_grpc)
     assert not unlisted, json.dumps(unlisted, indent=1)
+
+
+def test_thousands_of_http1_exchanges_share_one_connection(service: Service) -> None:
+    owner, other = service.pair(command=[sys.executable, str(HERE / "wire.py"), "{port}", str(service.folder)])
+    random = Random(SEED)
+    allowed = listed("agent")
+    with socket.create_connection((HOST, other.port), PATIENCE) as connection:
+        for number in range(2000):
+            exchange = generate_http(random, keeps_connection=True)
+            direct = observe_http(service, ("127.0.0.1", owner.upstream), exchange)
+            differences = compare(direct, observe_http_on(service, connection, exchange))
+            assert differences.keys() <= allowed, f"seed {SEED}, exchange {number}: {differences}"
+
+
+def run_marathon(address: Address, protocol: str, count: int, *mode: str) -> list[str]:
+    """Returns the outcome of each call."""
+    url = f"http://{address[0]}:{address[1]}"
+    return run("node", MARATHON, "call", url, protocol, SEED, str(count), *mode).splitlines()
+
+
+@pytest.mark.parametrize("protocol", ["grpc", "http"])
+def test_thousands_of_http2_exchanges_share_one_connection(service: Service, protocol: str) -> None:
+    _, other = service.pair(command=["node", MARATHON, "serve", "{port}", "2" if protocol == "grpc" else "1"])
+    alone = ("127.0.0.1", free_port())
+    service.serve(alone, "node", MARATHON, "serve", alone[1], "2")
+
+    direct = run_marathon(alone, protocol, 3000)
+    assert {outcome.split()[0] for outcome in direct} == {"complete", "cancelled"}
+    forwarded = run_marathon((HOST, other.port), protocol, 3000)
+    differing = [(number, *pair) for number, pair in enumerate(zip(direct, forwarded, strict=True)) if len({*pair}) > 1]
+    assert not differing, f"seed {SEED}: {len(differing)} calls differ, such as {differing[:3]}"
+
+
+@pytest.mark.parametrize("protocol", ["grpc", "http"])
+def test_thousands_of_refused_uploads_leave_their_connection_open(service: Service, protocol: str) -> None:
+    service.create(1)
+    agent = service.start("a")
+    outcomes = run_marathon((HOST, agent.port), protocol, 6000, "keyless")
+    assert {" ".join(outcome.split()[:3]) for outcome in outcomes} == {
+        "complete 200 3" if protocol == "grpc" else "complete 400 -"
+    }
 
 
 def test_differences_planted_in_nginx_are_found(service: Service) -> None:

@@ -101,12 +101,14 @@ def encode_head(*lines: str) -> bytes:
     return "\r\n".join([*lines, "", ""]).encode()
 
 
-def generate_http(random: Random) -> Exchange:
+def generate_http(random: Random, keeps_connection: bool = False) -> Exchange:
     """Returns an exchange whose key is the second segment of its path."""
-    method, is_old = random.choice(METHODS), random.random() < 0.05
+    method = random.choice(METHODS)
+    is_old = random.random() < 0.05 and not keeps_connection
     target = f"/items/k{random.choice(PATHS)}{random.choice(QUERIES)}"
     headers = [f"Host: {random.choice(HOSTS)}", *draw_headers(random, REQUEST_HEADERS)]
-    headers += [] if is_old else random.choice(CONNECTIONS)
+    connections = [lines for lines in CONNECTIONS if not keeps_connection or "Connection: close" not in lines]
+    headers += [] if is_old else random.choice(connections)
     framing, body = draw_body(random, random.choice(["none", "length", "none" if is_old else "chunked"]), True)
     if body and not is_old and random.random() < 0.1:
         headers.append("Expect: 100-continue")

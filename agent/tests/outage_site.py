@@ -122,7 +122,6 @@ class Site:
         self.carts = Team(self.mesh, folder / "carts", stack, KEYS[::6], "affinity")
         # The start, the end and the output of each `mesh status`. It is empty if no node responded.
         self.statuses: list[tuple[float, float, dict[str, Any]]] = []
-        self.is_carts_uncertain = False
         self.traffic = ExitStack()
         pods = [self.orders.add("a"), self.orders.add("b"), self.carts.add("a")]
         wait_for(lambda: all(pod.is_ready() for pod in pods))
@@ -146,11 +145,8 @@ class Site:
             yield
         assert self.prometheus.rule_health() == {"ok"}
         assert not self.carts.failures()
-        assert self.findings("carts") == ({("SHARDS_INTERRUPTED", "warning")} if self.is_carts_uncertain else set())
-        others = 'service!="orders", service!=""'
-        pending = {"MeshKitShardsInterrupted"} if self.is_carts_uncertain else set()
-        assert set(self.prometheus.alerts(others)) == pending
-        assert not self.prometheus.alerts(f'{others}, alertstate="firing"')
+        assert self.findings("carts") == set()
+        assert not self.prometheus.alerts('service!="orders", service!=""')
         assert not self.prometheus.alerts('service="", alertname=~"MeshKit(Shards|Agent|Service|.*Requests).*"')
         assert self.ask("services", "get", "carts")["served"] == 1
         for team in (self.orders, self.carts):
@@ -221,7 +217,8 @@ class Site:
         assert {one["serving"]["cause"] for one in service["outages"]} & set(causes), service
         assert self.ask("status", "--service", "orders")["health"] == "unhealthy"
         carts = self.ask("status", "--service", "carts")
-        assert carts["health"] == ("degraded" if self.is_carts_uncertain else "healthy"), carts
+        assert carts["health"] == "healthy", carts
+        assert self.ask("services", "get", "carts")["served"] == 1
         by_cause = f'meshkit_service_shards_unserved{{service="orders", cause=~"{"|".join(causes)}"}}'
         assert self.prometheus.query(f"max_over_time({by_cause}[1m]) > 0")
         return service

@@ -63,8 +63,6 @@ def expect_lost_lease(site: Site) -> None:
 
 
 def restore(site: Site) -> None:
-    # The backup may name former owners, and those cannot start a shard without a lease.
-    site.is_carts_uncertain = True
     backup = site.folder / "mesh.backup"
     site.mesh.cli("backup", "save", str(backup))
     site.mesh.kill()

@@ -44,6 +44,10 @@ def wait_for_file(name: str) -> None:
 
 def save_and_exit(*_: object) -> None:
     time.sleep(0.3)
+    while (FOLDER / f"slow-save-{os.getpid()}").exists():
+        time.sleep(0.02)
+    if (FOLDER / "disk-full").exists():
+        os._exit(3)
     for key, (_shard, _token, value) in cached.items():
         (FOLDER / f"count-{key}").write_text(str(value))
     note("saves", str(os.getpid()))
@@ -148,6 +152,14 @@ class Handler(BaseHTTPRequestHandler):
             agent.request("POST", "/count/inner", headers={"Mesh-Nested": "1"})
             self.reply(agent.getresponse().status)
 
+    def serve_sleep(self, _: str) -> None:
+        time.sleep(0.1)
+        self.reply()
+
+    def serve_slow(self, _: str) -> None:
+        time.sleep(1.5)
+        self.reply()
+
     def serve_later(self, key: str) -> None:
         threading.Thread(target=count_slowly, args=[key]).start()
         self.reply()
@@ -197,6 +209,10 @@ class Handler(BaseHTTPRequestHandler):
     def serve_crash(self, key: str) -> None:
         note("crashes", key)
         os._exit(7)
+
+    def serve_late_crash(self, key: str) -> None:
+        time.sleep(6)
+        self.serve_crash(key)
 
     def serve_socket(self, key: str) -> None:
         """Sends each short frame back."""

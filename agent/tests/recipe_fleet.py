@@ -12,7 +12,7 @@ from pathlib import Path
 
 from agents import HERE, HOST, Agent, Service, free_port, request
 from devmesh import ROOT, wait_for
-from meshkit import v1
+from meshkit import MeshError, v1
 
 INSTALLED = Path(os.environ.get("MESHKIT_CACHE", Path.home() / ".cache/meshkit")) / "clients/recipes"
 INSTANCES = "abcdefg"
@@ -27,28 +27,37 @@ def code_block(page: str, text: str) -> str:
 
 def install(folder: Path) -> None:
     """Copies the servers and their clients, and links their packages."""
-    assert (INSTALLED / "pip/installed.txt").exists(), "cannot find the servers: run scripts/clients.sh recipes"
-    shutil.copytree(ROOT / "samples/recipes", folder, ignore=shutil.ignore_patterns("node_modules", ".venv", "data"))
+    assert (INSTALLED / "tomcat").exists(), "cannot find the servers: run scripts/clients.sh recipes"
+    ignore = shutil.ignore_patterns("node_modules", ".venv", "data", "work")
+    shutil.copytree(ROOT / "samples/recipes", folder, ignore=ignore)
     shutil.copytree(HERE / "recipe_clients", folder / "clients")
     (folder / "node_modules").symlink_to(INSTALLED / "npm/node_modules")
     (folder / ".venv").symlink_to(INSTALLED / "pip")
 
 
-def kill_servers(agent: Agent) -> None:
-    """Sends SIGKILL to the agent's descendants, except its own helpers, and waits until they have ended."""
+def servers_of(agent: Agent) -> list[int]:
+    """Returns the process ids of the agent's descendants, except its keepers and its spawner."""
     parents = {}
     for stat in Path("/proc").glob("[0-9]*/stat"):
         with suppress(OSError):
             parents[int(stat.parent.name)] = int(stat.read_text().rpartition(")")[2].split()[1])
-    tree, killed = [agent.process.pid], []
+
+    tree, servers = [agent.process.pid], []
     for pid in tree:
         tree += [child for child, parent in parents.items() if parent == pid]
         with suppress(FileNotFoundError, ProcessLookupError):
-            if Path(f"/proc/{pid}/exe").readlink().name.startswith(("node", "python")):
-                os.kill(pid, signal.SIGKILL)
-                killed.append(pid)
-    assert killed, f"{agent.name} runs no server"
-    wait_for(lambda: not any(Path(f"/proc/{pid}").exists() for pid in killed))
+            if Path(f"/proc/{pid}/exe").readlink().name.startswith(("java", "node", "python")):
+                servers.append(pid)
+    return servers
+
+
+def kill_servers(agent: Agent) -> None:
+    """Sends SIGKILL to the agent's servers, and waits until they have ended."""
+    servers = wait_for(lambda: servers_of(agent))
+    for pid in servers:
+        with suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGKILL)
+    wait_for(lambda: not any(Path(f"/proc/{pid}").exists() for pid in servers))
 
 
 class Deployment:
@@ -60,8 +69,12 @@ class Deployment:
         self._unused = [(name, free_port(), free_port()) for name in INSTANCES]
         create, self._command = recipe.splitlines()
         self.is_per_shard = "--per-shard" in self._command
+        self.is_per_key = "--per-key" in self._command
+        self.mints_keys = "--no-key mint" in self._command
         install(self.folder)
-        service.prefix = ["env", "-C", str(self.folder)]
+        service.prefix = ["env", "-C", str(self.folder), f"PATH={INSTALLED / 'tomcat'}:{os.environ['PATH']}"]
+        # Jupyter's kernels write below the home folder.
+        service.prefix.append(f"HOME={service.folder}")
         service.mesh.cli(*shlex.split(create)[1:])
         self._balancer = self._start_balancer()
 
@@ -93,7 +106,10 @@ class Deployment:
 
     def stop_oldest(self) -> None:
         agent = self.agents.pop(0)
-        assert agent.stop() == 0, agent.log.read_text()[-3000:]
+        code = agent.stop()
+        # The agent exits with its service's code, and a JVM's is 143 after an orderly stop at SIGTERM.
+        expected = 143 if "catalina.sh" in self._command else 0
+        assert code in (0, expected), f"{agent.name} has exited with {code}:\n{agent.log.read_text()[-3000:]}"
 
     def is_balanced(self) -> bool:
         """Returns true if the load balancer uses exactly the running instances."""
@@ -104,6 +120,14 @@ class Deployment:
             return used == {agent.name for agent in self.agents}
         return False
 
-    def keys_of(self, agent: Agent, keys: list[str]) -> set[str]:
-        requests = (v1.LocateShardRequest(namespace=self.service.name, key=key) for key in keys)
-        return {one.key for one in requests if self.service.admin.locate_shard(one).owner == agent.name}
+    def locate(self, key: str) -> v1.Shard:
+        return self.service.admin.locate_shard(v1.LocateShardRequest(namespace=self.service.name, key=key))
+
+    def try_to_move(self, key: str, to: Agent) -> None:
+        """Asks for a move of the key's shard. The mesh refuses if the rebalancer is moving that shard."""
+        move = v1.MoveShardRequest(namespace=self.service.name, shard=self.locate(key).shard, to=to.name)
+        with suppress(MeshError):
+            self.service.admin.move_shard(move)
+
+    def total(self, series: str) -> float:
+        return sum(agent.metric(series) for agent in self.agents)

@@ -13,6 +13,8 @@ class Write:
     error: str | None
     # The number of the client among those of the key.
     client: int = 0
+    # The key that the agent has routed by, if that is not `key`.
+    routing_key: str | None = None
 
 
 @dataclass

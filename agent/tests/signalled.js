@@ -7,7 +7,7 @@ const log = (event) => fs.appendFileSync(`${folder}/events`, `${role === "worker
 const worker = role === "master" && require("node:child_process").fork(__filename, [folder, "worker"]);
 let isStopping = false;
 
-for (const signal of ["SIGHUP", "SIGQUIT", "SIGUSR1", "SIGUSR2", "SIGALRM", "SIGWINCH", "SIGTERM"]) {
+for (const signal of ["SIGHUP", "SIGUSR1", "SIGUSR2", "SIGALRM", "SIGWINCH", "SIGTERM"]) {
   process.on(signal, () => {
     log(signal);
     isStopping ||= signal === "SIGTERM";

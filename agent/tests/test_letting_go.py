@@ -142,6 +142,25 @@ def test_handlers_that_call_another_key_do_not_block_a_move(service: Service) ->
     assert not any(client.exception() for client in clients)
 
 
+def test_stream_of_nested_calls_does_not_keep_a_shard(service: Service) -> None:
+    (owner, other), is_over = service.pair(), threading.Event()
+
+    def send(number: int) -> None:
+        # Each takes 0.1 s, so some always overlap.
+        while not is_over.wait(number / 500):
+            request(owner.port, f"/sleep/{number}", b"", ("Mesh-Nested", "1")).json()
+
+    with ThreadPoolExecutor(8) as threads:
+        clients = [threads.submit(send, number) for number in range(8)]
+        try:
+            wait_for(lambda: owner.metric('requests_total{outcome="local"}') > 20)
+            service.move(other)
+            service.wait_for_owners(other)
+        finally:
+            is_over.set()
+    assert not any(client.exception() for client in clients)
+
+
 def test_settle_waits_for_a_delayed_save(service: Service) -> None:
     _, other = service.pair("--settle", "5s", "--hold", "2s")
     request(other.port, "/later/k", b"").json()

@@ -255,7 +255,7 @@ def test_frozen_service_is_reported_until_it_continues(service: Service) -> None
     agent = service.start("a")
     pid = request(agent.port, "/echo/k").json()["pid"]
     os.kill(pid, signal.SIGSTOP)
-    service.wait_for_finding("service_stalled")
+    service.wait_for_finding("the service does not respond for")
     wait_for(lambda: service.shards()[0].serving.state == v1.Serving.UNCERTAIN)
     os.kill(pid, signal.SIGCONT)
     wait_for(lambda: not service.shards()[0].HasField("serving"))

@@ -6,10 +6,10 @@ import sys
 import time
 from contextlib import suppress
 from pathlib import Path
-from signal import SIGALRM, SIGHUP, SIGKILL, SIGQUIT, SIGSTOP, SIGTERM, SIGUSR1, SIGUSR2, SIGWINCH, pidfd_send_signal
+from signal import SIGALRM, SIGHUP, SIGKILL, SIGSTOP, SIGTERM, SIGUSR1, SIGUSR2, SIGWINCH, pidfd_send_signal
 
 import pytest
-from agents import HERE, Agent, Service, is_running, needs, request
+from agents import HERE, Agent, Service, child, is_running, needs, parent, request
 from devmesh import PATIENCE, wait_for
 from users import IS_ROOT, UNPRIVILEGED
 
@@ -32,24 +32,17 @@ exec sh -c "$stay"
 """
 ESCAPED = 5
 
-
-def parent(pid: int) -> int:
-    with suppress(OSError):
-        return int(Path(f"/proc/{pid}/stat").read_bytes().rsplit(b")")[-1].split()[1])
-    return 0
-
-
-def child(of: int, word: str) -> int:
-    """Waits for the child that has `word` as an argument."""
-
-    def find() -> int | None:
-        for path in Path("/proc").glob("[0-9]*"):
-            with suppress(OSError):
-                if parent(int(path.name)) == of and word in (path / "cmdline").read_text().split("\0"):
-                    return int(path.name)
-        return None
-
-    return wait_for(find)
+# Prints the state that a process inherits.
+INHERITED = """
+grep -E '^(Umask|Uid|Gid|Groups|SigBlk|SigIgn|Cap|NoNewPrivs|THP|Spec|Cpus_allowed|Mems_allowed)' /proc/self/status
+cat /proc/self/limits /proc/self/cgroup /proc/self/oom_score_adj /proc/self/personality /proc/self/timerslack_ns
+readlink /proc/self/ns/* /proc/self/cwd /proc/self/fd/1
+ls /proc/self/fd
+nice
+ionice
+chrt -p 0 | cut -d: -f2
+env | sed 's/^/env /'
+"""
 
 
 def kill_at_end(service: Service, pid: int) -> None:
@@ -135,7 +128,7 @@ def test_master_stops_its_own_workers(service: Service) -> None:
 def test_server_whose_wrapper_swallows_sigterm_gets_it_before_sigkill(service: Service) -> None:
     agent = wrapped(service, "trap exit TERM; $SERVER & wait", grace="3s")
     began = time.monotonic()
-    agent.stop()
+    assert agent.stop() == 128 + SIGKILL
     assert time.monotonic() - began > 4.4, "the grace begins with the server's own signal"
     assert service.lines("events") == ["SIGTERM"]
     assert not is_running(int(service.lines("ready")[0]))
@@ -146,7 +139,7 @@ def test_server_whose_wrapper_swallows_sigterm_gets_it_before_sigkill(service: S
 def test_signals_reach_the_server_and_end_neither_wrapper_nor_agent(service: Service, script: str) -> None:
     service.prefix = UNPRIVILEGED
     agent, sent = wrapped(service, script), []
-    for signal in (SIGHUP, SIGQUIT, SIGUSR1, SIGUSR2, SIGALRM, SIGWINCH):
+    for signal in (SIGHUP, SIGUSR1, SIGUSR2, SIGALRM, SIGWINCH):
         agent.process.send_signal(signal)
         sent.append(signal.name)
         wait_for(lambda: agent.is_ready() and service.lines("events") == sent)
@@ -249,6 +242,32 @@ def test_command_keeps_its_user_its_privileges_and_its_view_of_processes(service
     outside, inside = service.lines("seen")
     assert "pid:[" in inside
     assert inside == outside
+
+
+@pytest.mark.parametrize(
+    "unusual",
+    [
+        "",
+        "env --ignore-signal=HUP,INT,QUIT,RTMIN --block-signal=USR2 nice -n 3 ionice -c 3 chrt -b 0 prlimit --core=1:",
+    ],
+    ids=["usual", "unusual"],
+)
+def test_command_inherits_the_state_of_a_direct_start(service: Service, unusual: str) -> None:
+    service.create(1)
+    (service.folder / "show").write_text(INHERITED)
+    # bash leaves the signals as it finds them.
+    show = 'bash "$0/show" >"$0/draft" && mv "$0/draft" "$0/$1"'
+    start = f'umask 027; ulimit -Sn 512; exec 7</dev/null; bash -c \'{show}\' "$0" direct; exec "$@"'
+    service.prefix = ["env", "MESH_TOKEN=", *unusual.split(), "bash", "-c", start, str(service.folder)]
+    command = ("bash", "-c", f"{show}; exec sleep 600", service.folder, "kept")
+    service.spawn("a", 0, "agent", "--service", service.name, "--per-shard", "--", *command)
+
+    kept = set(wait_for(lambda: service.lines("kept")))
+    direct = set(service.lines("direct"))
+    assert any(line.split()[:4] == ["Max", "open", "files", "512"] for line in kept)
+    assert {line.split("=")[0] for line in direct - kept} - {"env SHLVL"} == {"env MESH_TOKEN"}
+    added = {f"env MESH_{name}" for name in ("NAMESPACE", "SHARD", "FENCING_TOKEN", "FENCE")}
+    assert {line.split("=")[0] for line in kept - direct} - {"env SHLVL"} == added
 
 
 @needs("isolation")

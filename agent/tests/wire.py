@@ -1,6 +1,7 @@
 """Reads HTTP/1.1 messages without normalizing them. As a program, it is a service. Usage: wire.py PORT FOLDER
 
 The service saves each request in FOLDER/request, and responds with the bytes of FOLDER/response.
+It sends the bytes after LATER only once the next request has come on that connection.
 """
 
 import hashlib
@@ -16,6 +17,7 @@ import h11
 
 # The values of each part of a message, such as "body" or the header "Accept".
 Message = dict[str, list[str]]
+LATER = b"<the rest comes later>"
 
 
 def add_fields(message: Message, fields: Iterable[tuple[bytes, bytes]]) -> None:
@@ -52,11 +54,12 @@ class Handler(BaseRequestHandler):
     def handle(self) -> None:
         folder, response = Path(sys.argv[2]), b""
         self.request.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        with suppress(ConnectionError):
+        surplus = b""
+        with suppress(ConnectionError, h11.RemoteProtocolError):
             while b"Connection: close" not in response:
                 request = read_message(self.request, h11.Connection(h11.SERVER, 1 << 20))
                 (folder / "request").write_text(json.dumps(request))
-                response = (folder / "response").read_bytes()
+                response, _, surplus = (surplus + (folder / "response").read_bytes()).partition(LATER)
                 self.request.sendall(response)
 
 

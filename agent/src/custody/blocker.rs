@@ -30,18 +30,18 @@ impl Custody {
     pub(super) fn note_blocker(&self, gate: GateId) {
         let found = self.apply(|machine, now| {
             let work = machine.awaited_work(now, gate)?;
-            Some((work.slot, work.shard, work.kind, work.age, work.cutter.label))
+            Some((work.hash, work.shard, work.kind, work.age, work.cut_handle.label))
         });
-        let Some((slot, shard, kind, age, label)) = found else {
+        let Some((hash, shard, kind, age, label)) = found else {
             self.blockers.lock().remove(&gate);
             return;
         };
         let noun = match kind {
             WorkKind::Request => "a request",
-            WorkKind::Ambiguous => "a response that may be endless",
-            WorkKind::Stream | WorkKind::Expendable => "a stream",
+            WorkKind::PossibleStream => "a response that may be endless",
+            WorkKind::Stream | WorkKind::NamedStream => "a stream",
         };
-        let key_hash = slot.map(format_hash);
+        let key_hash = hash.map(format_hash);
         let key = key_hash.as_ref().map(|hash| format!(" for the key with hash {hash}"));
         let detail = format!("{noun}{} is still running", key.unwrap_or_default());
         self.blockers.lock().insert(gate, (age, detail));
@@ -59,7 +59,7 @@ impl Custody {
 
     /// Returns the reason why a shard has not left yet.
     pub fn blocker(&self, shard: &Shard) -> Option<Blocker> {
-        let (gate, closed_at) = self.machine.lock().gate_over(&self.scope(shard)?)?;
+        let (gate, closed_at) = self.machine.lock().gate_over(&self.keys_of(shard)?)?;
         let detail = self.blockers.lock().get(&gate).map(|(_, detail)| detail.clone());
         Some(Blocker {
             detail: detail.unwrap_or_else(|| "the service is settling, saving or restarting".to_owned()),

@@ -12,7 +12,7 @@ use std::{
     time::Duration,
 };
 
-use api_client::peer::{Claim, DrainGuard, Serving, Shard};
+use api_client::peer::{Claim, DrainGuard, Serving, Shard, StopReason};
 use futures::{
     FutureExt as _,
     future::{BoxFuture, Fuse},
@@ -25,8 +25,10 @@ use tokio::{
 };
 
 pub(crate) use self::blocker::Label;
-pub(crate) use self::machine::{ALL, KEYS, Limits, Purpose, SLOW, Scope, Slot, Verdict, WorkKind, ambiguous_max};
-use self::machine::{GateId, Grant, Machine, Obstacle, WorkId};
+pub(crate) use self::machine::{
+    ALL, DrainResult, KEYS, KeyHash, KeyRange, Limits, Purpose, SLOW, WorkKind, possible_stream_age_max,
+};
+use self::machine::{GateId, Machine, ShownClaim, WaitReason, WorkId};
 use crate::log::Throttle;
 
 /// The first and the longest pause between two checks of a condition.
@@ -37,7 +39,7 @@ pub(crate) struct Custody {
     pub namespace: String,
     pub limits: Limits,
     started: Instant,
-    machine: Mutex<Machine<Cutter>>,
+    machine: Mutex<Machine<CutHandle>>,
     /// Changes whenever a gate opens, a shard stops, or a start gets its first request.
     changes: watch::Sender<()>,
     /// Set once the peer has joined.
@@ -51,7 +53,7 @@ pub(crate) struct Custody {
     blocker_lines: Throttle,
 }
 
-struct Cutter {
+struct CutHandle {
     signal: oneshot::Sender<()>,
     label: Label,
 }
@@ -106,10 +108,13 @@ impl Custody {
         })
     }
 
-    fn apply<T>(&self, event: impl FnOnce(&mut Machine<Cutter>, Duration) -> T) -> T {
+    fn apply<T>(&self, event: impl FnOnce(&mut Machine<CutHandle>, Duration) -> T) -> T {
         let mut machine = self.machine.lock();
         let result = event(&mut machine, self.started.elapsed());
-        machine.cuts.drain(..).for_each(|cutter| _ = cutter.signal.send(()));
+        machine
+            .cuts
+            .drain(..)
+            .for_each(|cut_handle| _ = cut_handle.signal.send(()));
         if std::mem::take(&mut machine.has_changed) {
             self.changes.send_replace(());
         }
@@ -117,43 +122,46 @@ impl Custody {
     }
 
     /// Returns a shard's keys; `None` if it belongs to another namespace.
-    pub fn scope(&self, shard: &Shard) -> Option<Scope> {
+    pub fn keys_of(&self, shard: &Shard) -> Option<KeyRange> {
         (*shard.key.namespace == *self.namespace).then_some(Some(shard.range.first)..=Some(shard.range.last))
     }
 
     /// Admits a request. `claim` is called under the lock, so that every later stop of its shard sees the request.
     pub fn admit(
         self: &Arc<Self>,
-        slot: Slot,
+        hash: KeyHash,
         is_nested: bool,
         label: Label,
         claim: impl FnOnce() -> Option<Claim>,
     ) -> Result<(Work, Option<Claim>), Refusal> {
         self.apply(|machine, now| {
             let mut claim = claim();
-            if slot.is_some() && claim.is_none() && !machine.is_starting(slot) {
+            if hash.is_some() && claim.is_none() && !machine.is_starting(hash) {
                 return Err(Refusal::NotOwner);
             }
             self.read_lease();
-            let current = claim.as_ref().map(|claim| Grant {
+            let current = claim.as_ref().map(|claim| ShownClaim {
                 token: claim.token,
                 shard: claim.shard.shard,
                 range: claim.range,
             });
             let (signal, cut) = oneshot::channel();
-            let admitted = machine.admit(now, slot, current, is_nested, Cutter { signal, label });
-            let (id, grant) = admitted.map_err(|obstacle| match obstacle {
+            let admitted = machine.admit(now, hash, current, is_nested, CutHandle { signal, label });
+            let (id, shown) = admitted.map_err(|reason| match reason {
                 // The gate of a stopping peer may never open, and any other peer can serve this request.
-                Obstacle::Gate if slot.is_none() && machine.hand_over.is_some() => Refusal::NotOwner,
-                Obstacle::Gate => {
+                WaitReason::Gate if hash.is_none() && machine.hand_over.is_some() => Refusal::NotOwner,
+                WaitReason::Gate => {
                     let mut changes = self.changes.subscribe();
                     Refusal::Wait(async move { changes.changed().await.unwrap_or_default() }.boxed())
                 }
-                Obstacle::Token => Refusal::Wait(sleep(CHECK_EVERY.max).boxed()),
+                WaitReason::Token => Refusal::Wait(sleep(CHECK_EVERY.max).boxed()),
             })?;
-            if let Some((claim, grant)) = claim.as_mut().zip(grant) {
-                (claim.token, claim.shard.shard, claim.range) = (grant.token, grant.shard, grant.range);
+            if let Some((claim, shown)) = claim.as_mut().zip(shown) {
+                claim.token = shown.token;
+                claim.shard.shard = shown.shard;
+                claim.range = shown.range;
             }
+
             let work = Work {
                 custody: Arc::clone(self),
                 id,
@@ -164,8 +172,8 @@ impl Custody {
         })
     }
 
-    pub fn add_gate(self: &Arc<Self>, scope: Scope, purpose: Purpose) -> Gate {
-        let id = self.apply(|machine, now| machine.add_gate(now, scope, purpose));
+    pub fn add_gate(self: &Arc<Self>, keys: KeyRange, purpose: Purpose) -> Gate {
+        let id = self.apply(|machine, now| machine.add_gate(now, keys, purpose));
         Gate {
             custody: Arc::clone(self),
             id,
@@ -174,54 +182,72 @@ impl Custody {
 
     /// Waits until the service has finished with some keys, which are served for as long as possible.
     /// If a stopping peer's request is overdue, this never returns: the peer ends its service, and leaves.
-    pub async fn drain(self: &Arc<Self>, scope: Scope) -> Result<Gate, String> {
-        let gate = self.add_gate(scope.clone(), Purpose::Move);
-        match gate.verdict().await {
-            Verdict::Finished => Ok(gate),
-            Verdict::Cancelled => Err(describe_overdue(self.count_requests(&scope).max(1))),
-            Verdict::Overdue => pending().await,
+    pub async fn drain(self: &Arc<Self>, keys: KeyRange) -> Result<Gate, String> {
+        let gate = self.add_gate(keys.clone(), Purpose::Move);
+        match gate.drained().await {
+            DrainResult::Finished => Ok(gate),
+            DrainResult::Cancelled => Err(describe_overdue(self.count_requests(&keys).max(1))),
+            DrainResult::Overdue => pending().await,
         }
     }
 
     pub async fn before_move(self: Arc<Self>, shard: Shard) -> Result<DrainGuard, String> {
-        match self.scope(&shard) {
-            Some(scope) => Ok(Box::new(self.drain(scope).await?)),
+        match self.keys_of(&shard) {
+            Some(keys) => Ok(Box::new(self.drain(keys).await?)),
             None => Ok(Box::new(())),
         }
     }
 
-    /// Waits for the work on a shard that is no longer served. Overdue requests go on while the lease lasts.
-    pub async fn before_stop(self: Arc<Self>, shard: Shard) {
-        let Some(scope) = self.scope(&shard) else { return };
-        let gate = self.add_gate(scope.clone(), Purpose::Stop);
+    /// Waits for the work on a shard that is no longer served, for as long as the lease lasts.
+    ///
+    /// Overdue requests outlast this wait only if their keys are to be served here again. They still end with the lease.
+    pub async fn before_stop(self: Arc<Self>, shard: Shard, reason: StopReason) {
+        let Some(keys) = self.keys_of(&shard) else { return };
+        let gate = self.add_gate(keys.clone(), Purpose::Stop);
+        // The keys stay here, so their requests should wait here, and not look for another owner until they time out.
+        let _restart = (reason == StopReason::Token).then(|| self.add_gate(keys.clone(), Purpose::Start));
         self.changes.send_replace(());
-        if self.while_leased(&scope, gate.verdict()).await == Some(Verdict::Overdue) {
-            tokio::spawn(async move { self.while_leased(&scope, self.requests_ended(&scope)).await });
+
+        let is_over = || self.count_requests(&keys) == 0 || self.is_start_waiting(&shard);
+        let drained = async {
+            if gate.drained().await == DrainResult::Overdue {
+                until(|| is_over().then_some(())).await;
+            }
+        };
+        self.while_leased(&keys, drained).await;
+
+        if self.count_requests(&keys) > 0 {
+            tokio::spawn(async move { self.while_leased(&keys, self.requests_ended(&keys)).await });
         }
+    }
+
+    fn is_start_waiting(&self, shard: &Shard) -> bool {
+        self.serving
+            .get()
+            .is_some_and(|serving| serving.is_start_waiting(shard))
     }
 
     /// Waits for `done`. If the lease ends first, it cuts all work on these keys.
-    async fn while_leased<T>(&self, scope: &Scope, done: impl Future<Output = T>) -> Option<T> {
+    async fn while_leased(&self, keys: &KeyRange, done: impl Future<Output = ()>) {
         tokio::select! {
             biased;
-            () = self.lease_ended() => self.cut_all(scope).await,
-            result = done => return Some(result),
+            () = self.lease_ended() => self.cut_all(keys).await,
+            () = done => {}
         }
-        None
     }
 
-    async fn requests_ended(&self, scope: &Scope) {
-        until(|| (self.count_requests(scope) == 0).then_some(())).await;
+    async fn requests_ended(&self, keys: &KeyRange) {
+        until(|| (self.count_requests(keys) == 0).then_some(())).await;
     }
 
     /// Cuts even the requests, and waits until their tasks have noticed.
-    pub async fn cut_all(&self, scope: &Scope) {
-        self.apply(|machine, _| machine.cut_all(scope));
-        timeout(SLOW, self.requests_ended(scope)).await.ok();
+    pub async fn cut_all(&self, keys: &KeyRange) {
+        self.apply(|machine, _| machine.cut_all(keys));
+        timeout(SLOW, self.requests_ended(keys)).await.ok();
     }
 
-    pub fn count_requests(&self, scope: &Scope) -> usize {
-        self.apply(|machine, _| machine.count_requests(scope))
+    pub fn count_requests(&self, keys: &KeyRange) -> usize {
+        self.apply(|machine, _| machine.count_requests(keys))
     }
 
     /// Returns the numbers of running requests and of streams.
@@ -231,19 +257,28 @@ impl Custody {
         (requests, machine.count_work() - requests)
     }
 
-    pub fn is_starting(&self, slot: Slot) -> bool {
-        self.machine.lock().is_starting(slot)
+    /// Returns true if a move, a stop or a start has begun for a key.
+    pub fn has_gate(&self, hash: KeyHash) -> bool {
+        self.machine.lock().has_gate(hash)
+    }
+
+    pub fn is_starting(&self, hash: KeyHash) -> bool {
+        self.machine.lock().is_starting(hash)
     }
 
     /// Forgets the work of a process that has exited.
-    pub fn on_exit(&self, scope: &Scope) {
-        self.apply(|machine, _| machine.on_exit(scope));
+    pub fn on_exit(&self, keys: &KeyRange) {
+        self.apply(|machine, _| machine.on_exit(keys));
     }
 
-    /// Makes gates wait for requests until `deadline`, because no key can stay.
-    pub fn on_hand_over(&self, deadline: Instant) {
+    /// Makes gates wait for requests until `deadline`, because no key can stay. Returns false if that has begun already.
+    pub fn begin_hand_over(&self, deadline: Instant) -> bool {
+        if self.is_handing_over() {
+            return false;
+        }
         self.apply(|machine, now| machine.hand_over = Some(now..deadline - self.started));
         self.changes.send_replace(());
+        true
     }
 
     pub fn is_handing_over(&self) -> bool {
@@ -267,7 +302,7 @@ pub(crate) fn describe_overdue(requests: usize) -> String {
 }
 
 impl Work {
-    pub fn slot(&self) -> Slot {
+    pub fn hash(&self) -> KeyHash {
         self.id.0
     }
 
@@ -288,7 +323,7 @@ impl Work {
 
     /// Returns true if a move or a stop waits for it.
     pub fn is_awaited(&self) -> bool {
-        self.custody.apply(|machine, _| machine.has_gate(self.slot()))
+        self.custody.has_gate(self.hash())
     }
 
     /// Resolves once, when it must end.
@@ -316,13 +351,13 @@ impl Gate {
         }
     }
 
-    pub async fn verdict(&self) -> Verdict {
+    pub async fn drained(&self) -> DrainResult {
         loop {
-            let verdict = until(|| self.custody.apply(|machine, now| machine.advance(now, self.id)));
-            let verdict = timeout(SLOW / 2, verdict).await;
+            let result = until(|| self.custody.apply(|machine, now| machine.advance(now, self.id)));
+            let result = timeout(SLOW / 2, result).await;
             self.custody.note_blocker(self.id);
-            if let Ok(verdict) = verdict {
-                return verdict;
+            if let Ok(result) = result {
+                return result;
             }
         }
     }

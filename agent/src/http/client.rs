@@ -18,7 +18,8 @@ use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
 
 use super::{
-    headers,
+    empty_data::EmptyData,
+    framing, headers,
     http2::{self, Connections, Download, Seat},
     pool::Pool,
     replay::Attempt,
@@ -67,6 +68,8 @@ pub(crate) struct Client {
     tls: Option<TlsClient>,
     take: Take,
     connect_timeout: Duration,
+    /// True if the servers are peers, which send nothing beyond a response's end.
+    is_for_peers: bool,
     idle: Arc<Pool<http1::SendRequest<Attempt>>>,
     /// For the HTTP/2 calls whose request is complete.
     shared: Connections,
@@ -90,16 +93,18 @@ impl Client {
             tls: None,
             take: Socket::outgoing,
             connect_timeout: CONNECT_TIMEOUT,
+            is_for_peers: false,
             idle: Pool::new(),
             shared: Connections::new(SHARED_CALLS_MAX),
             single: Connections::new(1),
         }
     }
 
-    /// Returns a client that uses TLS if the options name an authority.
+    /// Returns a client for peers. It uses TLS if the options name an authority.
     pub fn new(tls: &TlsOptions) -> api_client::Result<Arc<Self>> {
         Ok(Arc::new(Self {
             tls: tls.client()?,
+            is_for_peers: true,
             ..Self::plain()
         }))
     }
@@ -120,6 +125,7 @@ impl Client {
             head.headers
                 .insert(TRANSFER_ENCODING, HeaderValue::from_static("chunked"));
         }
+        let may_upgrade = headers::is_websocket(&head.headers);
         let mut request = Request::from_parts(head, body);
         loop {
             let (mut connection, is_reused) = match self.idle.take(address) {
@@ -127,12 +133,7 @@ impl Client {
                 None => (Box::pin(self.connect_http1(address)).await?, false),
             };
             match connection.try_send_request(request).await {
-                Ok(response) => {
-                    if response.status() != StatusCode::SWITCHING_PROTOCOLS {
-                        self.idle.put_when_ready(address, connection);
-                    }
-                    return Ok(response.map(EitherBody::Left));
-                }
+                Ok(response) => return self.accept(address, connection, response, may_upgrade),
                 Err(mut error) => match error.take_message() {
                     Some(unsent) if is_reused => request = unsent,
                     Some(_) => return Err(SendError::not_sent(address, &error.into_error())),
@@ -140,6 +141,28 @@ impl Client {
                 },
             }
         }
+    }
+
+    /// Checks the framing of an HTTP/1.1 response, and keeps its connection if the next response can be trusted.
+    fn accept(
+        &self,
+        address: &str,
+        connection: http1::SendRequest<Attempt>,
+        mut response: Response<Incoming>,
+        may_upgrade: bool,
+    ) -> Sent {
+        let invalid = |why| SendError::Broken(format!("cannot pass on the response of {address}: {why}"));
+        let is_upgraded = response.status() == StatusCode::SWITCHING_PROTOCOLS;
+        if is_upgraded && !may_upgrade {
+            return Err(invalid("it switches protocols, and the request has not asked for that"));
+        }
+
+        let is_reusable = !is_upgraded && (self.is_for_peers || !framing::may_have_surplus(&response));
+        framing::settle_response(&mut response).map_err(invalid)?;
+        if is_reusable {
+            self.idle.put_when_ready(address, connection);
+        }
+        Ok(response.map(EitherBody::Left))
     }
 
     async fn connect_http1(&self, address: &str) -> Result<http1::SendRequest<Attempt>, SendError> {
@@ -187,10 +210,16 @@ impl Client {
             let stream = TcpStream::connect((host, authority.port_u16().unwrap_or(80))).await?;
             stream.set_nodelay(true)?;
             keep_alive(&stream);
-            io::Result::Ok(socket.carry(match &self.tls {
+            let stream = match &self.tls {
                 Some(tls) => Either::Right(Box::new(Box::pin(tls.connect(host, protocol, stream)).await?)),
                 None => Either::Left(stream),
-            }))
+            };
+
+            let empty_data = match protocol {
+                "h2" => EmptyData::FROM_HTTP2_SERVER,
+                _ => EmptyData::IN_HTTP1,
+            };
+            io::Result::Ok(socket.carry(stream, empty_data))
         };
         let connected = async { timeout(self.connect_timeout, connect).await? }.await;
         connected.map_err(|error| SendError::not_sent(address, &error))

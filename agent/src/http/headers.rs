@@ -15,6 +15,7 @@ pub(crate) const TOKEN: HeaderName = HeaderName::from_static("mesh-token");
 pub(crate) const FENCE: HeaderName = HeaderName::from_static("mesh-fence");
 pub(crate) const RANGE: HeaderName = HeaderName::from_static("mesh-range");
 pub(crate) const READER: HeaderName = HeaderName::from_static("mesh-reader");
+pub(crate) const NEW_KEY: HeaderName = HeaderName::from_static("mesh-new-key");
 pub(crate) const HOP: HeaderName = HeaderName::from_static("mesh-hop");
 pub(crate) const BACKLOG: HeaderName = HeaderName::from_static("mesh-backlog");
 pub(crate) const NESTED: HeaderName = HeaderName::from_static("mesh-nested");
@@ -24,10 +25,12 @@ pub(crate) const OWNER: HeaderName = HeaderName::from_static("mesh-owner");
 pub(crate) const REFUSED: HeaderName = HeaderName::from_static("mesh-refused");
 pub(crate) const CLIENT_HOST: HeaderName = HeaderName::from_static("mesh-host");
 pub(crate) const ROUTE: HeaderName = HeaderName::from_static("mesh-route");
+pub(crate) const PROOF: HeaderName = HeaderName::from_static("mesh-proof");
 pub(crate) const CAUSE: HeaderName = HeaderName::from_static("mesh-cause");
 pub(crate) const DETAIL: HeaderName = HeaderName::from_static("mesh-detail");
+pub(crate) const TELEMETRY: HeaderName = HeaderName::from_static("mesh-telemetry");
 pub(crate) const REQUEST_ID: HeaderName = HeaderName::from_static("x-request-id");
-const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
+pub(crate) const FORWARDED_PROTO: HeaderName = HeaderName::from_static("x-forwarded-proto");
 const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 static HOP_BY_HOP: [HeaderName; 5] = [
     CONNECTION,
@@ -110,9 +113,14 @@ pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) {
     }
 }
 
-/// Removes the headers that only an agent may set. Some servers read `Mesh_Token` as `Mesh-Token`.
+/// Removes the headers that only an agent may set. Some servers read `Mesh_Token` or `Mesh.Token` as `Mesh-Token`.
 pub(crate) fn remove_own(headers: &mut HeaderMap) {
-    let is_own = |name: &&HeaderName| name.as_str().starts_with("mesh-") || name.as_str().starts_with("mesh_");
+    let is_own = |name: &&HeaderName| {
+        matches!(
+            name.as_str().as_bytes(),
+            [b'm', b'e', b's', b'h', b'-' | b'_' | b'.', ..]
+        )
+    };
     for name in Vec::from_iter(headers.keys().filter(is_own).cloned()) {
         headers.remove(name);
     }

@@ -90,6 +90,8 @@ impl Connections {
             .initial_connection_window_size(CONNECTION_WINDOW)
             .max_send_buffer_size(STREAM_BYTES_MAX as usize)
             .max_header_list_size(STREAM_BYTES_MAX)
+            // Data that crosses a cancellation counts as the server's error, and the 1,025th would end all other calls.
+            .max_local_error_reset_streams(None)
             .handshake(stream);
         let (sender, connection) = handshake.await?;
         tokio::spawn(connection);

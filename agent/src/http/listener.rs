@@ -27,6 +27,8 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::{either::Either, sync::CancellationToken, task::TaskTracker};
 
 use super::{
+    abort::Abortable,
+    empty_data::EmptyData,
     headers::Origin,
     http2::STREAM_BYTES_MAX,
     reply::Body,
@@ -162,6 +164,8 @@ async fn serve_connection<F>(
 {
     stream.set_nodelay(true).ok();
     let client = stream.peer_addr().ok().map(|address| address.ip());
+    let version = Arc::new(OnceLock::new());
+    let stream = Abortable::new(stream, Arc::clone(&version));
     let stream = match tls {
         None => Either::Left(stream),
         Some(tls) => match timeout(FIRST_REQUEST_WITHIN, Box::pin(tls.accept(stream))).await {
@@ -185,13 +189,19 @@ async fn serve_connection<F>(
         .max_send_buf_size(STREAM_BYTES_MAX as usize)
         .keep_alive_interval(NEXT_REQUEST_WITHIN)
         .max_header_list_size(HEADER_BYTES_MAX);
-    let version = Arc::new(OnceLock::new());
     let mark = Arc::clone(&version);
     let service = service_fn(move |request: Request<Incoming>| {
         mark.get_or_init(|| request.version());
-        handle(request).map(Ok::<_, Infallible>)
+        let is_http1 = request.version() < Version::HTTP_2;
+        handle(request).map(move |mut response| {
+            if is_http1 {
+                response.body_mut().fail_without_trailers();
+            }
+            Ok::<_, Infallible>(response)
+        })
     });
-    let mut connection = pin!(builder.serve_connection_with_upgrades(TokioIo::new(socket.carry(stream)), service));
+    let stream = TokioIo::new(socket.carry(stream, EmptyData::FROM_CLIENT));
+    let mut connection = pin!(builder.serve_connection_with_upgrades(stream, service));
     let stays_unused = async {
         sleep(FIRST_REQUEST_WITHIN).await;
         version.get().is_none()

@@ -1,7 +1,10 @@
 //! HTTP/1.1, HTTP/2, gRPC and WebSocket. Nothing here knows of shards.
 
+mod abort;
 pub(crate) mod client;
+mod empty_data;
 mod frames;
+pub(crate) mod framing;
 pub(crate) mod headers;
 mod http2;
 pub(crate) mod incoming;

@@ -18,14 +18,17 @@ use tokio::{
     time::{Instant, Sleep, sleep, timeout},
 };
 
-use super::{BoxBody, BoxError, ByteBody, boxed};
+use super::{BoxBody, BoxError, ByteBody, boxed, framing::Bounded};
 
 /// A body is kept up to this size.
-const KEPT_BYTES_MAX: usize = 64 * 1024;
+pub(crate) const KEPT_BYTES_MAX: usize = 64 * 1024;
 /// The longest pause within an upload. A client that stalls would keep its shard from moving.
 const STALL_MAX: Duration = Duration::from_secs(30);
 /// The time for which an unwanted body is still read. A close would reset the connection before the client has its response.
 const DISCARD_MAX: Duration = Duration::from_secs(5);
+/// The time for which an unwanted HTTP/2 body is still read, so that the client can end it before its stream is reset.
+/// `h2` counts data that crosses a reset as the client's error, and closes the connection at the 1,025th.
+const DISCARD_HTTP2_MAX: Duration = Duration::from_secs(1);
 
 /// The body of a request, across its attempts. An empty one needs no state.
 #[derive(Clone, Default)]
@@ -44,8 +47,8 @@ struct State {
     has_failed: bool,
     /// The time of the last read; `None` while an attempt waits for the client.
     read_at: Option<Instant>,
-    /// True if the rest is read when nothing needs it any more.
-    discards_rest: bool,
+    /// The time for which the rest is read when nothing needs it any more.
+    discard_max: Duration,
     on_data: Option<Box<dyn Fn() + Send>>,
 }
 
@@ -64,16 +67,22 @@ impl Upload {
     /// Wraps a client's body. A gRPC stream may pause for any time, and most calls have arrived whole.
     pub fn new(source: impl ByteBody, is_grpc: bool, is_http1: bool) -> Self {
         Self((!source.is_end_stream()).then(|| {
+            let size = source.size_hint();
+            let source = match size.exact() {
+                Some(length) if !is_http1 => boxed(Bounded::new(source, length)),
+                _ => boxed(source),
+            };
+
             let mut state = State {
-                size: source.size_hint(),
-                source: Some(boxed(source)),
+                size,
+                source: Some(source),
                 kept: Some(Vec::new()),
                 trailers: None,
                 attempt: 0,
                 may_pause: is_grpc,
                 has_failed: false,
                 read_at: Some(Instant::now()),
-                discards_rest: is_http1,
+                discard_max: if is_http1 { DISCARD_MAX } else { DISCARD_HTTP2_MAX },
                 on_data: None,
             };
             if is_grpc {
@@ -121,6 +130,15 @@ impl Upload {
         if let Some(state) = &self.0 {
             poll_fn(|cx| state.lock().poll_ahead(cx)).await;
         }
+    }
+
+    /// Returns the whole body, or more of it than can be kept; `None` if it breaks off, or takes too long.
+    pub async fn peek(&self) -> Option<Vec<u8>> {
+        let Some(state) = &self.0 else {
+            return Some(Vec::new());
+        };
+        timeout(STALL_MAX, self.read_ahead()).await.ok()?;
+        state.lock().kept.clone()
     }
 
     /// Returns true if the body is known to be short enough for any number of attempts.
@@ -218,10 +236,10 @@ impl State {
 
 impl Drop for State {
     fn drop(&mut self) {
-        if let Some(mut rest) = self.source.take().filter(|_| self.discards_rest)
+        if let Some(mut rest) = self.source.take()
             && let Ok(runtime) = Handle::try_current()
         {
-            runtime.spawn(timeout(DISCARD_MAX, async move {
+            runtime.spawn(timeout(self.discard_max, async move {
                 while let Some(Ok(_)) = rest.frame().await {}
             }));
         }

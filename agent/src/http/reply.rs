@@ -15,10 +15,16 @@ use http::{
 use http_body::{Body as _, Frame, SizeHint};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
-use super::{BoxBody, BoxError, ByteBody, boxed, headers, http2, pipe::Pipe};
+use super::{
+    BoxBody, BoxError, ByteBody, boxed,
+    framing::{self, Bounded},
+    headers, http2,
+    pipe::Pipe,
+};
 
 const GRPC_CANCELLED: u8 = 1;
 const GRPC_INVALID_ARGUMENT: u8 = 3;
+const GRPC_NOT_FOUND: u8 = 5;
 const GRPC_PERMISSION_DENIED: u8 = 7;
 const GRPC_RESOURCE_EXHAUSTED: u8 = 8;
 const GRPC_INTERNAL: u8 = 13;
@@ -71,6 +77,11 @@ impl Body {
         }
     }
 
+    /// Makes a failure break the response off, even that of a gRPC call. An HTTP/1 client may get no trailers.
+    pub(super) fn fail_without_trailers(&mut self) {
+        self.is_grpc = false;
+    }
+
     /// Takes the rest out, and returns it with a pipe that replaces it.
     pub(crate) fn divert(&mut self) -> Option<(BoxBody, Pipe)> {
         let source = self.rest.as_mut()?;
@@ -119,12 +130,27 @@ impl http_body::Body for Body {
 
 /// Prepares a response of the service or of another agent for the client.
 pub(crate) fn pass(mut response: Response<impl ByteBody + Unpin>) -> Response<Body> {
+    let is_grpc = headers::is_grpc(response.headers());
+    let length = match framing::settle_response(&mut response) {
+        Ok(length) => length,
+        Err(why) => {
+            return error(
+                StatusCode::BAD_GATEWAY,
+                &format!("cannot pass the response on: {why}"),
+                is_grpc,
+            );
+        }
+    };
+
     headers::remove_hop_by_hop(response.headers_mut());
     // The sender of a forwarded request would repeat it.
     response.headers_mut().remove(headers::REFUSED);
     *response.version_mut() = http::Version::default();
-    let is_grpc = headers::is_grpc(response.headers());
-    response.map(|source| Body::of(source, is_grpc))
+
+    response.map(|source| match length {
+        Some(length) if source.size_hint().exact().is_none() => Body::of(Bounded::new(source, length), is_grpc),
+        _ => Body::of(source, is_grpc),
+    })
 }
 
 /// Returns a response with one line of text.
@@ -149,6 +175,7 @@ pub(crate) fn error(status: StatusCode, why: &str, is_grpc: bool) -> Response<Bo
     match status {
         _ if !is_grpc => text(status, why),
         StatusCode::BAD_REQUEST => grpc_error(GRPC_INVALID_ARGUMENT, why),
+        StatusCode::NOT_FOUND => grpc_error(GRPC_NOT_FOUND, why),
         _ => grpc_error(GRPC_UNAVAILABLE, why),
     }
 }

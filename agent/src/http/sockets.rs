@@ -19,6 +19,8 @@ use rustix::{
 };
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
+use super::empty_data::EmptyData;
+
 /// Descriptors for the mesh's connections, health checks, hooks and files.
 const RESERVED: u64 = 128;
 /// Up to this size, a copy and `send` cost less than `writev`.
@@ -52,9 +54,10 @@ impl Socket {
         Self::below(*BUDGET + RESERVED / 2)
     }
 
-    pub(super) fn carry<T>(self, stream: T) -> Stream<T> {
+    pub(super) fn carry<T>(self, stream: T, empty_data: EmptyData) -> Stream<T> {
         Stream {
             io: stream,
+            empty_data,
             _socket: self,
         }
     }
@@ -81,12 +84,14 @@ pub(super) fn keep_alive(socket: &impl AsFd) {
 /// A connection, with its part of the budget.
 pub(super) struct Stream<T> {
     io: T,
+    empty_data: EmptyData,
     _socket: Socket,
 }
 
 impl<T: AsyncRead + Unpin> AsyncRead for Stream<T> {
-    fn poll_read(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_read(cx, buffer)
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buffer: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        this.empty_data.poll_read(&mut this.io, cx, buffer)
     }
 }
 

@@ -3,24 +3,20 @@
 use std::{
     fs::File,
     io,
-    os::{
-        fd::{AsFd as _, OwnedFd},
-        unix::process::CommandExt as _,
-    },
-    process::Command,
+    os::fd::{AsFd as _, OwnedFd},
     sync::Arc,
     time::Duration,
 };
 
-use rustix::net::{AddressFamily, Shutdown, SocketFlags, SocketType, shutdown, socketpair};
+use rustix::net::{Shutdown, shutdown};
 use tokio::{
     sync::watch,
     time::{Instant, timeout},
 };
 
 use super::keeper::{
-    order::{Order, boot_time_ms},
-    supervisor,
+    order::{Order, Program, boot_time_ms},
+    signals, supervisor,
 };
 
 /// A command under its keeper. Dropping the last clone kills it.
@@ -33,19 +29,13 @@ pub(super) struct Child {
 impl Child {
     /// Starts a keeper. The command starts with the first [`Child::run_until`].
     pub fn new(command: &[String], variables: &[(&str, String)]) -> io::Result<Self> {
-        let (socket, input) = socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)?;
-        // This path stays valid after an upgrade has replaced the file.
-        let mut keeper = Command::new("/proc/self/exe");
-        keeper
-            .arg0("mesh")
-            .args(["keeper", "--"])
-            .args(command)
-            .env_remove("MESH_TOKEN")
-            .envs(variables.iter().map(|(name, value)| (name, value)))
-            .stdin(input)
-            .process_group(0);
-        let socket = Arc::new(socket);
-        let exit = supervisor::spawn(&mut keeper, &socket)?;
+        let variables = variables
+            .iter()
+            .map(|(name, value)| ((*name).to_owned(), value.clone()));
+        let (socket, exit) = supervisor::spawn(&Program {
+            command: command.to_vec(),
+            variables: variables.collect(),
+        })?;
         Ok(Self { socket, exit })
     }
 
@@ -61,6 +51,11 @@ impl Child {
         order.send(self.socket.as_fd(), None)
     }
 
+    /// Returns the command's exit code, if it has ended with all its descendants.
+    pub fn exit_code(&self) -> Option<u8> {
+        *self.exit.borrow()
+    }
+
     /// Waits until the command and all its descendants have ended, and returns its exit code.
     pub async fn exited(&self) -> u8 {
         let mut exit = self.exit.clone();
@@ -68,14 +63,17 @@ impl Child {
         code.ok().and_then(|code| *code).unwrap_or(1)
     }
 
-    /// Sends `SIGTERM`, and `SIGKILL` after `grace`. Returns the exit code.
+    /// Sends `SIGTERM` or the agent's own stop signal, and `SIGKILL` after `grace`. Returns the exit code.
     pub async fn stop(&self, grace: Duration) -> u8 {
         supervisor::wake(&self.socket);
         let grace_ms = grace.as_millis().try_into().unwrap_or(u64::MAX);
-        let order = Order::Terminate { grace_ms };
+        let signal = signals::stop_signal();
+        let order = Order::Terminate { signal, grace_ms };
         if !grace.is_zero() && order.send(self.socket.as_fd(), None).is_ok() {
             // The keeper ends the grace, which begins later for some servers.
-            match timeout(2 * grace, self.exited()).await {
+            // If another stop signal has no effect, `SIGTERM` follows with a grace of its own.
+            let graces = if signal == libc::SIGTERM { 2 } else { 3 };
+            match timeout(graces * grace, self.exited()).await {
                 Ok(code) => return code,
                 Err(_) => tracing::warn!(?grace, "the keeper has not ended the command in time: killing it"),
             }

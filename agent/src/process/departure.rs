@@ -6,13 +6,16 @@ use api_client::{
     Router,
     peer::{Blocker, Drain, DrainGuard, Shard, StopReason},
 };
-use futures::{FutureExt as _, future::BoxFuture};
+use futures::{
+    FutureExt as _,
+    future::{BoxFuture, ready},
+};
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::{restarts::Restarts, service::Service};
+use super::{keeper::foreign, restarts::Restarts, service::Service};
 use crate::{
-    custody::{ALL, KEYS, Purpose, Verdict},
+    custody::{ALL, DrainResult, KEYS, Purpose},
     options::AgentOptions,
 };
 
@@ -43,8 +46,8 @@ impl Departure {
         }
     }
 
-    async fn end_service(&self, verdict: Verdict) {
-        if verdict == Verdict::Overdue {
+    async fn end_service(&self, result: DrainResult) {
+        if result == DrainResult::Overdue {
             let requests = self.service.custody.count_requests(&ALL);
             tracing::warn!(requests, "requests still run after --stop-timeout: ending the service");
         }
@@ -54,8 +57,13 @@ impl Departure {
 
 impl Drain for Departure {
     fn before_move(&self, shard: &Shard) -> BoxFuture<'static, Result<DrainGuard, String>> {
+        // A refused command may have a process that nothing can end, so its shards must stay.
+        if let Some(refusal) = foreign::refusal() {
+            return ready(Err(refusal.detail().to_owned())).boxed();
+        }
+
         let (this, custody) = (self.clone(), Arc::clone(&self.service.custody));
-        let drained = match self.restarts.clone().filter(|_| custody.scope(shard).is_some()) {
+        let drained = match self.restarts.clone().filter(|_| custody.keys_of(shard).is_some()) {
             Some(restarts) => restarts.before_move(shard.clone()).boxed(),
             None => custody.before_move(shard.clone()).boxed(),
         };
@@ -68,8 +76,10 @@ impl Drain for Departure {
         })
     }
 
-    fn before_stop(&self, shard: &Shard, _: StopReason) -> BoxFuture<'static, ()> {
-        Arc::clone(&self.service.custody).before_stop(shard.clone()).boxed()
+    fn before_stop(&self, shard: &Shard, reason: StopReason) -> BoxFuture<'static, ()> {
+        Arc::clone(&self.service)
+            .before_shard_stop(shard.clone(), reason)
+            .boxed()
     }
 
     fn blocker(&self, shard: &Shard) -> Option<Blocker> {
@@ -77,12 +87,11 @@ impl Drain for Departure {
     }
 
     fn on_hand_over(&self, deadline: Instant) {
-        self.service.custody.on_hand_over(deadline);
-        if self.ends_service_first {
+        if self.service.custody.begin_hand_over(deadline) && self.ends_service_first {
             self.ending.cancel();
             let (this, gate) = (self.clone(), self.service.custody.add_gate(ALL, Purpose::Move));
             tokio::spawn(async move {
-                this.end_service(gate.verdict().await).await;
+                this.end_service(gate.drained().await).await;
                 this.ended.cancel();
                 // Requests wait at the gate until their shards have left.
                 pending::<()>().await;
@@ -105,8 +114,8 @@ impl Drain for Departure {
                 this.ended.cancelled().await;
             }
             let gate = this.service.custody.add_gate(KEYS, Purpose::Move);
-            if gate.verdict().await == Verdict::Overdue {
-                this.end_service(Verdict::Overdue).await;
+            if gate.drained().await == DrainResult::Overdue {
+                this.end_service(DrainResult::Overdue).await;
             }
             Box::new(gate) as DrainGuard
         })

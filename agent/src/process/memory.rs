@@ -70,12 +70,20 @@ impl Memory {
             .any(|(_, mark)| matches!(mark, Mark::Read | Mark::Lost(_)))
     }
 
-    pub fn has_lost_shard(&self) -> bool {
-        self.0.values().any(|(_, mark)| matches!(mark, Mark::Lost(Some(_))))
+    /// Returns the namespace and the first hash of each range that is remembered but no longer served.
+    pub fn lost(&self) -> impl Iterator<Item = (&str, u64)> {
+        let lost = self.0.iter().filter(|(_, (_, mark))| matches!(mark, Mark::Lost(_)));
+        lost.map(|((namespace, first), _)| (&**namespace, *first))
+    }
+
+    /// Returns the ranges that may have changes which the service has not saved.
+    pub fn remembered(&self) -> impl Iterator<Item = HashRange> {
+        let remembered = self.0.iter().filter(|(_, (_, mark))| *mark != Mark::Unused);
+        remembered.map(|(&(_, first), &(last, _))| HashRange { first, last })
     }
 
     pub fn is_blank(&self) -> bool {
-        self.0.values().all(|(_, mark)| *mark == Mark::Unused)
+        self.remembered().next().is_none()
     }
 
     /// Notes that the service serves a shard.
@@ -104,7 +112,7 @@ impl Memory {
         }
     }
 
-    /// Notes the end of an ownership, or without a token that of a reader.
+    /// Notes that a shard is no longer served. Only its return under `token` keeps the remembered values valid.
     pub fn stop(&mut self, shard: &Shard, token: Option<Token>) {
         self.set(
             &shard.key.namespace,

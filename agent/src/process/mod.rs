@@ -3,11 +3,18 @@
 mod child;
 pub(crate) mod departure;
 pub(crate) mod duty;
+mod hooks;
 pub(crate) mod keeper;
+pub(crate) mod launcher;
+mod leases;
 mod memory;
+pub(crate) mod per_key;
 pub(crate) mod per_shard;
+pub(crate) mod pool;
 pub(crate) mod ports;
 mod restarts;
 pub(crate) mod service;
 mod shard_process;
+mod shards_file;
+mod unsaved;
 pub(crate) mod upstream;

@@ -1,35 +1,45 @@
 //! The one process of a service that takes requests.
 
-use std::{fs::File, future::pending, sync::Arc, time::Duration};
+mod staleness;
+
+use std::{
+    fs::File,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use api_client::{
     Error, Result,
-    peer::{Claim, Shard},
+    peer::{Claim, Member},
 };
 use futures::FutureExt as _;
 use parking_lot::Mutex;
-use tokio::{sync::watch, time::sleep};
+use tokio::sync::watch;
 
 use super::{
     child::Child,
     memory::{Mark, Memory},
+    unsaved::{describe_failed_stop, report_unsaved},
     upstream::{Ending, Upstream, Upstreams},
 };
 use crate::{
-    custody::{ALL, Custody, Purpose},
+    custody::{ALL, Custody, Gate, Purpose},
     health::{Check, Sickness},
     options::{AgentOptions, Cache},
+    telemetry::{self, Figures},
 };
-
-const STALE_CHECK_EVERY: Duration = Duration::from_secs(5);
 
 pub(crate) struct Service {
     pub upstream: Arc<Upstream>,
     pub(super) custody: Arc<Custody>,
     /// Present under `--cache restart`.
-    pub(super) memory: Option<Mutex<Memory>>,
+    memory: Option<Mutex<Memory>>,
     /// The mark of a shard without requests.
-    pub(super) idle_mark: Mark,
+    idle_mark: Mark,
+    /// Keeps requests from a process that may have to be killed. See [`staleness`].
+    suspension: watch::Sender<Option<Gate>>,
+    /// Set once the peer has joined.
+    pub member: OnceLock<Member>,
     /// True if the service saves in the hook `/stop`, and so has nothing stale to save later.
     has_hooks: bool,
     command: Vec<String>,
@@ -60,6 +70,10 @@ impl Upstreams for Service {
         }
         (*self.state.borrow() == State::Ready).then(|| Arc::clone(&self.upstream))
     }
+
+    fn telemetry(&self) -> Figures {
+        telemetry::sum([&self.upstream.telemetry])
+    }
 }
 
 impl Service {
@@ -74,6 +88,8 @@ impl Service {
             } else {
                 Mark::Unused
             },
+            suspension: watch::Sender::new(None),
+            member: OnceLock::new(),
             has_hooks: options.hooks.is_some(),
             command: options.command.clone(),
             child: Mutex::default(),
@@ -130,43 +146,46 @@ impl Service {
         *self.proof.lock() = Some(proof);
     }
 
-    pub(super) fn remembers(&self, shard: &Shard) -> bool {
-        self.memory
-            .as_ref()
-            .is_some_and(|memory| memory.lock().remembers(shard))
-    }
-
     /// Ends the process, and returns its exit code. It gets `SIGTERM` only if it may still save what it remembers.
     pub(super) async fn end_process(&self) -> u8 {
         self.change_state(State::Starting);
-        let (_terminating, child) = (self.terminating.lock().await, self.child.lock().clone());
-        let Some(child) = child else { return 0 };
-        let code = tokio::select! {
-            biased;
-            code = child.exited() => code,
-            () = self.until_stale() => {
-                tracing::warn!("killing the service without SIGTERM: it remembers keys that another peer may own");
-                child.stop(Duration::ZERO).await
-            }
-            code = child.stop(self.custody.limits.drain) => code,
+        let _terminating = self.terminating.lock().await;
+        let Some(child) = self.child.lock().clone() else {
+            return 0;
+        };
+
+        let code = match child.exited().now_or_never() {
+            Some(code) => code,
+            None => self.terminate(&child).await,
         };
         self.custody.on_exit(&ALL);
-        if let Some(memory) = &self.memory {
-            memory.lock().forget(self.idle_mark);
-        }
+        self.change_memory(|memory| memory.forget(self.idle_mark));
         code
     }
 
-    async fn until_stale(&self) {
-        let memory = self
-            .memory
-            .as_ref()
-            .filter(|memory| !self.has_hooks && !memory.lock().is_blank());
-        match memory.map(|memory| memory.lock().has_foreign_keys()) {
-            Some(true) => {}
-            Some(false) => self.custody.lease_ended().await,
-            None => pending().await,
+    async fn terminate(&self, child: &Child) -> u8 {
+        let drain = self.custody.limits.drain;
+        let remembered = match &self.memory {
+            Some(memory) => memory.lock().remembered().collect(),
+            None => Vec::new(),
+        };
+
+        let (code, why) = tokio::select! {
+            biased;
+            () = self.until_stale() => {
+                tracing::warn!("killing the service without SIGTERM: it remembers keys that another peer may own");
+                let why = "the service was killed without SIGTERM, because it remembered keys that another peer may own";
+                (child.stop(Duration::ZERO).await, Some(why.to_owned()))
+            }
+            code = child.stop(drain) => (code, describe_failed_stop("the service", drain, code)),
+        };
+
+        // Any other service has saved before its shards stopped.
+        let may_have_changes = self.custody.limits.exits_first && !remembered.is_empty();
+        if may_have_changes && let Some((why, member)) = why.zip(self.member.get()) {
+            report_unsaved(member, &self.custody.namespace, &remembered, &why).await;
         }
+        code
     }
 
     /// Starts the next process after [`Service::end_process`]. A failure ends the agent.
@@ -178,28 +197,9 @@ impl Service {
     /// Restarts the service after its running requests. The caller holds `restarting`.
     pub(super) async fn replace_process(&self) -> Result<()> {
         let gate = self.custody.add_gate(ALL, Purpose::Stop);
-        gate.verdict().await;
+        gate.drained().await;
         self.end_process().await;
         self.start_again().await
-    }
-
-    /// Replaces a process whose shards have gone to others without a move. It could never save again.
-    pub async fn replace_when_stale(self: Arc<Self>) {
-        let Some(memory) = self.memory.as_ref().filter(|_| self.custody.limits.exits_first) else {
-            return;
-        };
-        let mut was_stale = false;
-        while !self.is_stopped() {
-            // Shards that the peer has kept through an outage start again within this pause.
-            sleep(STALE_CHECK_EVERY).await;
-            let _restarting = self.restarting.lock().await;
-            let is_leased = self.custody.lease_ended().now_or_never().is_none();
-            let is_stale = is_leased && memory.lock().has_lost_shard();
-            if std::mem::replace(&mut was_stale, is_stale) && is_stale {
-                tracing::info!("restarting the service, which remembers a shard that it has lost");
-                self.replace_process().await.ok();
-            }
-        }
     }
 
     /// Ends the service for good. Returns its exit code once all its descendants have ended.

@@ -1,90 +1,74 @@
 //! Keeps the process of one shard running, but never beyond the lease.
 
-use std::{collections::BTreeMap, io, pin::pin, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, sync::Arc};
 
 use api_client::{
-    peer::{Member, Serving, Shard},
+    peer::{Serving, Shard},
     shards::Token,
 };
 use futures::{FutureExt as _, future::OptionFuture};
 use parking_lot::Mutex;
-use statemachine_rules::backoff::Backoff;
-use tokio::{
-    sync::{Semaphore, watch},
-    time::{Instant, timeout},
-};
+use tokio::{sync::Semaphore, time::timeout};
 
 use super::{
     child::Child,
-    ports::Port,
+    launcher::{Job, Launcher, RESTART_DELAY, Run, STABLE_AFTER},
+    pool::StopOrders,
+    unsaved::report_unsaved,
     upstream::{Ending, Upstream},
 };
-use crate::{
-    custody::{Custody, Gate, Purpose},
-    health::HealthOptions,
-};
-
-/// A process that fails twice without running for this long is failing, and the mesh tries its shard elsewhere.
-const STABLE_AFTER: Duration = Duration::from_secs(15);
-/// The first and the longest pause before a process that has exited is started again.
-const RESTART_DELAY: Backoff = Backoff::from_secs(1, 16);
-/// The interval at which a keeper is told the end of the lease.
-const RENEW_EVERY: Duration = Duration::from_millis(100);
-/// A process that takes longer to start lets the next one begin.
-const START_TURN_MAX: Duration = Duration::from_secs(1);
+use crate::custody::{Gate, Purpose};
 
 /// The parts that all processes with requests share.
 pub(super) struct Routes {
-    pub custody: Arc<Custody>,
-    pub health: HealthOptions,
-    /// Limits the processes that start at once.
-    pub starts: Semaphore,
-    /// Lets only one process without requests wait for `starts`, so that those with requests overtake the others.
+    /// Lets only one process without requests wait for its turn to start, so that those with requests overtake the others.
     pub line: Semaphore,
     /// The healthy processes, by shard number.
     pub ready: Mutex<BTreeMap<u32, Arc<Upstream>>>,
 }
 
 pub(super) struct ShardProcess {
-    pub member: Member,
-    pub needs_lease: bool,
+    pub launcher: Arc<Launcher>,
+    pub job: Job,
     pub shard: Shard,
     pub token: Token,
-    pub command: Vec<String>,
     pub routes: Option<Arc<Routes>>,
 }
 
-/// One run of the command.
 #[derive(Default)]
-struct Run {
-    child: Option<Child>,
-    port: Option<Port>,
+struct ShardRun {
+    run: Run,
     /// Holds the shard's requests until the process is healthy.
     gate: Option<Gate>,
     is_stable: bool,
 }
 
 impl ShardProcess {
-    /// Runs the command until `stop` gives its grace. Drops `stop` once the process has exited.
-    pub fn spawn(self, mut stop: watch::Receiver<Duration>) {
-        let (mut run, mut delay) = (self.next_run(), RESTART_DELAY.first);
+    /// Runs the command until it must stop. If it fails twice in a short time, the mesh tries its shard elsewhere.
+    pub fn spawn(self, mut orders: StopOrders) {
+        let mut current = self.next_run();
+        let mut delay = RESTART_DELAY.first;
         tokio::spawn(async move {
             loop {
                 let why = tokio::select! {
                     biased;
-                    _ = stop.changed() => break,
-                    why = self.until_failure(&mut run) => why,
+                    _ = orders.grace() => break,
+                    why = self.until_failure(&mut current) => why,
                 };
-                if run.is_stable {
+                if current.is_stable {
                     delay = RESTART_DELAY.first;
                 }
-                self.end(std::mem::take(&mut run), Duration::ZERO).await;
+                self.withdraw();
+                current.run.kill().await;
+                self.forget_work();
+                drop(current);
+
                 if delay > RESTART_DELAY.first {
                     self.report(Some(&format!("the command failed again: {why}")));
                 }
                 tracing::warn!(shard = %self.shard, why, ?delay, "the shard's process has ended: starting it again");
                 loop {
-                    if timeout(delay, stop.changed()).await.is_ok() {
+                    if timeout(delay, orders.grace()).await.is_ok() {
                         return;
                     }
                     // The shard's stop may be on its way.
@@ -92,43 +76,53 @@ impl ShardProcess {
                         break;
                     }
                 }
-                (run, delay) = (self.next_run(), RESTART_DELAY.after(delay));
+                current = self.next_run();
+                delay = RESTART_DELAY.after(delay);
             }
-            let (grace, child) = (*stop.borrow(), run.child.clone());
-            let mut ended = pin!(self.end(run, grace));
-            tokio::select! {
-                () = &mut ended => {}
-                () = stop.wait_for(Duration::is_zero).map(drop) => {
-                    if let Some(child) = child {
-                        child.stop(Duration::ZERO).await;
-                    }
-                    ended.await;
-                }
-            }
+            self.stop(current, &mut orders).await;
         });
     }
 
-    fn next_run(&self) -> Run {
-        let custody = self.routes.as_ref().map(|routes| &routes.custody);
-        let gate = custody.and_then(|custody| Some(custody.add_gate(custody.scope(&self.shard)?, Purpose::Start)));
-        Run { gate, ..Run::default() }
+    async fn stop(&self, last: ShardRun, orders: &mut StopOrders) {
+        self.withdraw();
+        let process = format!("the process of shard {}", self.shard);
+        let unsaved = self.launcher.stop(&last.run, orders, &process).await;
+        self.forget_work();
+        drop(last);
+
+        if let Some(why) = unsaved {
+            report_unsaved(&self.job.member, &self.shard.key.namespace, &[self.shard.range], &why).await;
+        }
+    }
+
+    fn next_run(&self) -> ShardRun {
+        let custody = &self.launcher.custody;
+        let keys = self.routes.as_ref().and(custody.keys_of(&self.shard));
+        ShardRun {
+            gate: keys.map(|keys| custody.add_gate(keys, Purpose::Start)),
+            ..ShardRun::default()
+        }
+    }
+
+    fn serving(&self) -> Serving {
+        self.job.member.serving()
     }
 
     fn is_served(&self) -> bool {
-        self.member.serving().token(&self.shard.key) == Some(self.token)
+        self.serving().token(&self.shard.key) == Some(self.token)
     }
 
     fn report(&self, failure: Option<&str>) {
-        self.member.serving().report_failure(&self.shard.key, failure);
+        self.serving().report_failure(&self.shard.key, failure);
     }
 
     /// Starts the command. Returns the reason why it cannot go on.
-    async fn until_failure(&self, run: &mut Run) -> String {
-        let (child, upstream) = match self.start(run).await {
+    async fn until_failure(&self, current: &mut ShardRun) -> String {
+        let (child, upstream) = match self.start(current).await {
             Ok(started) => started,
             Err(why) => return why,
         };
-        let on_stall = |since| self.member.serving().report_stall(Some(&self.shard.key), since);
+        let on_stall = |since| self.serving().report_stall(Some(&self.shard.key), since);
         let ending = async {
             match upstream {
                 Some(upstream) => upstream.ending(&child, &on_stall).await,
@@ -137,93 +131,46 @@ impl ShardProcess {
         };
         let ending = ending.shared();
         if timeout(STABLE_AFTER, ending.clone()).await.is_err() {
-            run.is_stable = true;
+            current.is_stable = true;
             self.report(None);
         }
         match ending.await {
             _ if !self.is_served() => "its lease or its ownership has ended".to_owned(),
-            Ending::Exited(code) => format!("it exited with code {code}"),
-            Ending::Sick(sickness) => sickness.why,
+            ending => ending.to_string(),
         }
     }
 
-    async fn start(&self, run: &mut Run) -> Result<(Child, Option<Arc<Upstream>>), String> {
-        let unstarted = |error: io::Error| format!("cannot start it: {error}");
+    async fn start(&self, current: &mut ShardRun) -> Result<(Child, Option<Arc<Upstream>>), String> {
         let Some(routes) = &self.routes else {
-            return Ok((self.launch(run).map_err(unstarted)?, None));
+            return Ok((self.launcher.start_worker(&self.job, &mut current.run)?, None));
         };
-        self.member.serving().report_starting(&self.shard.key, true);
+        self.serving().report_starting(&self.shard.key, true);
         let place = tokio::select! {
             place = routes.line.acquire() => Some(place),
-            Some(()) = OptionFuture::from(run.gate.as_ref().map(Gate::requested)) => None,
+            Some(()) = OptionFuture::from(current.gate.as_ref().map(Gate::requested)) => None,
         };
-        let turn = routes.starts.acquire().await;
+        let turn = self.launcher.turns.acquire().await.ok();
         drop(place);
-        // Each run tries another port, since closed connections can block the last one.
-        let port = Port::reserve(&format!("{:?}", Instant::now())).map_err(unstarted)?;
-        let upstream = Upstream::new(format!("127.0.0.1:{}", run.port.insert(port).number), &routes.health);
-        let child = self.launch(run).map_err(unstarted)?;
-        let started = upstream.started(&child).shared();
-        timeout(START_TURN_MAX, started.clone()).await.ok();
-        drop(turn);
-        started.await?;
+
+        let (child, upstream) = self.launcher.start_server(&self.job, &mut current.run, turn).await?;
         routes.ready.lock().insert(self.shard.key.shard, Arc::clone(&upstream));
-        run.gate = None;
-        self.member.serving().report_starting(&self.shard.key, false);
+        current.gate = None;
+        self.serving().report_starting(&self.shard.key, false);
         Ok((child, Some(upstream)))
     }
 
-    fn launch(&self, run: &mut Run) -> io::Result<Child> {
-        let (namespace, number) = (&self.shard.key.namespace, self.shard.key.shard.to_string());
-        let command = Vec::from_iter(self.command.iter().map(|word| {
-            let word = word.replace("{shard}", &number).replace("{namespace}", namespace);
-            run.port
-                .iter()
-                .fold(word, |word, port| word.replace("{port}", &port.number.to_string()))
-        }));
-        let mut variables = vec![
-            ("MESH_NAMESPACE", namespace.to_string()),
-            ("MESH_SHARD", number),
-            ("MESH_FENCING_TOKEN", self.token.to_string()),
-            ("MESH_FENCE", self.token.fence()),
-        ];
-        if self.shard.is_elastic() {
-            variables.push(("MESH_RANGE", self.shard.range.to_string()));
-        }
-        let child = run.child.insert(Child::new(&command, &variables)?).clone();
-        let deadline = self
-            .needs_lease
-            .then(|| self.member.serving().until().unwrap_or_else(Instant::now));
-        child.run_until(deadline, self.member.exit_proof().as_ref())?;
-        if self.needs_lease {
-            tokio::spawn(renew_until_exit(child.clone(), self.member.serving()));
-        }
-        Ok(child)
-    }
-
-    async fn end(&self, run: Run, grace: Duration) {
+    /// Gives the process no further request.
+    fn withdraw(&self) {
         if let Some(routes) = &self.routes {
             routes.ready.lock().remove(&self.shard.key.shard);
         }
-        if let Some(child) = &run.child {
-            child.stop(grace).await;
-        }
-        if let Some(routes) = &self.routes
-            && let Some(scope) = routes.custody.scope(&self.shard)
-        {
-            routes.custody.on_exit(&scope);
-        }
     }
-}
 
-/// Passes each renewal of the lease on to a keeper.
-async fn renew_until_exit(child: Child, serving: Serving) {
-    let mut told = None;
-    while timeout(RENEW_EVERY, child.exited()).await.is_err() {
-        // A peer that leaves forgets its lease, which still holds.
-        let later = serving.until().filter(|until| *until > Instant::now() + RENEW_EVERY);
-        if later > told.map(|told| told + RENEW_EVERY) && child.run_until(later, None).is_ok() {
-            told = later;
+    /// Forgets the requests of a process that has exited.
+    fn forget_work(&self) {
+        let custody = &self.launcher.custody;
+        if let Some(keys) = self.routes.as_ref().and(custody.keys_of(&self.shard)) {
+            custody.on_exit(&keys);
         }
     }
 }

@@ -30,6 +30,9 @@ pub(crate) struct Metrics {
     abandoned: Counters,
     pub held: Counter,
     pub waiting: Gauge,
+    pub awake_keys: Gauge,
+    pub key_starts: Counter,
+    pub key_failures: Counter,
     pub(super) duration: Histogram,
     pub(super) dropped_lines: Counter,
 }
@@ -56,6 +59,9 @@ impl Metrics {
             abandoned: Family::default(),
             held: Counter::default(),
             waiting: Gauge::default(),
+            awake_keys: Gauge::default(),
+            key_starts: Counter::default(),
+            key_failures: Counter::default(),
             duration: Histogram::new(exponential_buckets(0.000_5, 2.0, 16)),
             dropped_lines: Counter::default(),
         };
@@ -113,6 +119,12 @@ impl Metrics {
         let help = "Requests that the service works on now";
         registry.register("running_requests", help, count(now.requests));
         registry.register("open_streams", "Streams that the service has open", count(now.streams));
+        let help = "Keys that have a process of their own now";
+        registry.register("awake_keys", help, self.awake_keys.clone());
+        let help = "Processes that were started for a key";
+        registry.register("key_starts", help, self.key_starts.clone());
+        let help = "Processes of a key that have failed to start, to run or to stop";
+        registry.register("key_failures", help, self.key_failures.clone());
         let help = "Time until the start of the response";
         registry.register("request_duration_seconds", help, self.duration.clone());
         let help = "Time until the lease expires";

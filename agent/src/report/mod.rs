@@ -6,6 +6,7 @@ mod access_log;
 mod body;
 mod hot_keys;
 mod metrics;
+mod proxy;
 mod record;
 
 use std::{
@@ -17,10 +18,11 @@ use std::{
 
 use api_client::{
     Error, Result, Route,
-    peer::{Lease, Serving},
+    peer::{Lease, RequestEnd, Serving},
 };
 use http::{Response, StatusCode, request::Parts};
 use parking_lot::Mutex;
+use proto::v1::RequestCounts;
 use tokio::time::Instant;
 
 use self::{
@@ -46,8 +48,8 @@ use crate::{
     log::Throttle,
 };
 
-/// A client that leaves sooner has changed its mind, and has not timed out.
-pub(crate) const PATIENCE_MIN: Duration = Duration::from_millis(500);
+/// A client that leaves sooner, and has not sent its whole body, has broken its upload off.
+const UPLOAD_WAIT_MIN: Duration = Duration::from_millis(500);
 const PATH_CHARS_MAX: usize = 512;
 
 pub(crate) struct Reporter {
@@ -57,6 +59,8 @@ pub(crate) struct Reporter {
     pub service: OnceLock<String>,
     /// Set once the peer has joined.
     peer: OnceLock<OwnPeer>,
+    /// The counts that a proxy has not yet sent to the mesh.
+    unreported: Mutex<RequestCounts>,
     access_log: Option<AccessLog>,
     hot_keys: Option<Mutex<HotKeys>>,
     /// One for each kind of line, so that a frequent kind hides no other.
@@ -90,6 +94,7 @@ impl Reporter {
             namespace: namespace.to_owned(),
             service: service.map(|name| name.to_owned().into()).unwrap_or_default(),
             peer: OnceLock::new(),
+            unreported: Mutex::default(),
             hot_keys: has_hot_keys.then(|| Mutex::new(HotKeys::new(Instant::now()))),
             failures: Default::default(),
             abandoned: Default::default(),
@@ -104,6 +109,14 @@ impl Reporter {
     /// Returns the handle for reports to the mesh. A proxy has none.
     pub fn serving(&self) -> Option<&Serving> {
         self.peer.get().map(|peer| &peer.serving)
+    }
+
+    /// Counts a request for the mesh. It must be one that no service has seen, because the SDK counts those.
+    pub fn count_for_mesh(&self, end: RequestEnd) {
+        match self.serving() {
+            Some(serving) => serving.count_end(end),
+            None => end.add_to(&mut self.unreported.lock()),
+        }
     }
 
     pub fn encode_metrics(&self) -> String {
@@ -159,7 +172,7 @@ impl Reporter {
                     .take(PATH_CHARS_MAX)
                     .collect(),
                 client: origin.map(|origin| origin.address.clone()),
-                is_from_peer: head.headers.contains_key(headers::HOP),
+                is_from_peer: false,
                 key: Vec::new(),
             }));
         } else if self.hot_keys.is_some() {
@@ -199,21 +212,19 @@ impl Reporter {
         if record.disposition == Disposition::Redirected {
             return;
         }
-        // The SDK measures each request that has reached a service, here or at another peer.
-        let mut is_undelivered = false;
         if let Some(cause) = record.own_failure() {
             self.metrics.failures(cause).inc();
-            is_undelivered =
-                record.disposition == Disposition::Refused || (record.route.is_some() && cause != Cause::Timeout);
             if cause != Cause::ServiceError {
                 self.warn(&self.failures[cause as usize], "request failed", record);
             }
+        } else if record.lacks_key {
+            self.warn(&self.failures[Cause::Client as usize], "request has no key", record);
         } else if record.response.is_none() && !matches!(record.stage, Stage::Upload | Stage::Stream) {
-            is_undelivered = matches!(record.stage, Stage::Hold | Stage::Connect) && record.waited >= PATIENCE_MIN;
             self.warn(&self.abandoned[record.stage as usize], "request abandoned", record);
         }
-        if is_undelivered && let Some(serving) = self.serving() {
-            serving.count_undelivered();
+
+        if let Some(end) = record.end_without_service() {
+            self.count_for_mesh(end);
         }
         if let (Some(log), Some(texts)) = (&self.access_log, &record.texts) {
             log.write(record, texts, self.peer_of(record), bytes);
@@ -299,7 +310,8 @@ impl Drop for OpenRecord<'_> {
             (record.disposition, record.response) =
                 (Disposition::Failed, Some((Source::Agent, StatusCode::BAD_GATEWAY)));
             record.fault = Some(Cause::Broken.with("the handler has panicked"));
-        } else if self.upload.waits_for_client() || (self.upload.is_open() && record.began.elapsed() < PATIENCE_MIN) {
+        } else if self.upload.waits_for_client() || (self.upload.is_open() && record.began.elapsed() < UPLOAD_WAIT_MIN)
+        {
             (record.stage, record.fault) = (Stage::Upload, None);
         } else if !matches!(record.stage, Stage::Hold | Stage::Connect) {
             record.fault = None;

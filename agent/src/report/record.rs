@@ -2,7 +2,7 @@
 
 use std::{borrow::Cow, error::Error, fmt, time::Duration};
 
-use api_client::Route;
+use api_client::{Route, peer::RequestEnd};
 use http::{HeaderMap, HeaderValue, StatusCode};
 use tokio::time::Instant;
 
@@ -119,6 +119,8 @@ pub(crate) struct Record {
     pub began: Instant,
     pub id: Option<HeaderValue>,
     pub hash: Option<u64>,
+    /// True if it is refused, because it has no key that can be read.
+    pub lacks_key: bool,
     pub shard: Option<u32>,
     /// The other peer of its last attempt.
     pub route: Option<Route>,
@@ -153,6 +155,7 @@ impl Record {
             began,
             id: None,
             hash: None,
+            lacks_key: false,
             shard: None,
             route: None,
             stage: Stage::Hold,
@@ -170,6 +173,25 @@ impl Record {
     pub fn own_failure(&self) -> Option<Cause> {
         self.response.filter(|(source, _)| *source != Source::Peer)?;
         Some(self.fault.as_ref()?.cause).filter(|cause| cause.is_failure())
+    }
+
+    /// Returns the end of a request that only this process can count. An owner counts each that has reached its service.
+    pub(super) fn end_without_service(&self) -> Option<RequestEnd> {
+        if self.lacks_key {
+            return Some(RequestEnd::Keyless);
+        }
+        if self.response.is_none() {
+            return matches!(self.stage, Stage::Hold | Stage::Connect).then_some(RequestEnd::Abandoned);
+        }
+
+        match self.own_failure()? {
+            // An owner counts its own refusals.
+            Cause::Overloaded => self.route.is_none().then_some(RequestEnd::Overloaded),
+            // The owner counts the request when this process stops waiting for it.
+            Cause::Timeout => None,
+            _ if self.disposition == Disposition::Refused || self.route.is_some() => Some(RequestEnd::Undelivered),
+            _ => None,
+        }
     }
 
     /// Notes the status in the headers or trailers of a gRPC response.

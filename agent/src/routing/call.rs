@@ -3,25 +3,23 @@
 use std::time::Duration;
 
 use h2::Reason;
-use http::{
-    Extensions, Method, Response, Version,
-    header::{CONTENT_LENGTH, TRANSFER_ENCODING},
-    request::Parts,
-};
+use http::{Extensions, Method, Response, Version, request::Parts};
 use http_body::Body as _;
 use hyper::upgrade::OnUpgrade;
 use tokio::time::{Instant, timeout_at};
 
+use super::RequestRules;
 use crate::{
     custody::{Label, SLOW, WorkKind},
     http::{
         client::SendError,
-        headers,
+        framing, headers,
         replay::{Attempt, Upload},
         reply::Body,
     },
-    options::Rules,
+    process::per_key::KeyRefusal,
     report::{Cause, Fault, Stage},
+    rule::is_overridden,
 };
 
 /// A request without the headers of its connection, and without any that a client may have forged.
@@ -86,9 +84,9 @@ impl Shape {
     /// Classifies the request by the start of its response.
     pub fn kind_of(self, response: &Response<Body>) -> WorkKind {
         match response.body().size_hint().exact() {
-            _ if self.is_stream => WorkKind::Expendable,
+            _ if self.is_stream => WorkKind::NamedStream,
             None if self.is_get && headers::is_event_stream(response.headers()) => WorkKind::Stream,
-            None if self.is_get || self.is_grpc => WorkKind::Ambiguous,
+            None if self.is_get || self.is_grpc => WorkKind::PossibleStream,
             Some(_) | None => WorkKind::Request,
         }
     }
@@ -115,6 +113,8 @@ pub(crate) enum Failure {
     Probe,
     /// The service works on too many requests already.
     Overloaded,
+    /// Its key gets no process now.
+    NoProcess(KeyRefusal),
     /// It has not reached a service.
     Refused(Fault),
     /// It may have had an effect.
@@ -138,13 +138,16 @@ impl Failure {
 pub(crate) type Outcome = Result<Response<Body>, Failure>;
 
 impl Call {
-    pub fn of(mut head: Parts, upload: Upload, rules: &Rules) -> Result<Self, Failure> {
+    pub fn of(
+        mut head: Parts,
+        upload: Upload,
+        rules: &RequestRules,
+        response_timeout: Duration,
+    ) -> Result<Self, Failure> {
         if head.method == Method::CONNECT {
             return Err(Failure::Invalid("the agent opens no tunnels".to_owned()));
         }
-        if head.headers.contains_key(TRANSFER_ENCODING) && head.headers.contains_key(CONTENT_LENGTH) {
-            return Err(Failure::Invalid("the request states its length in two ways".to_owned()));
-        }
+        framing::settle_request(&mut head.headers).map_err(Failure::Invalid)?;
         let [is_backlog, is_nested] =
             [headers::BACKLOG, headers::NESTED].map(|name| head.headers.keys().any(|key| *key == name));
         headers::remove_hop_by_hop(&mut head.headers);
@@ -152,15 +155,12 @@ impl Call {
         headers::add_http1_headers(&mut head);
         let (method, path) = (&head.method, head.uri.path());
         Ok(Self {
-            is_read: rules
-                .reads
-                .iter()
-                .any(|rule| rule.names_read(method, path, &head.headers)),
+            is_read: rules.names_read(method, path, &head.headers) && !is_overridden(&head),
             shape: Shape {
                 is_grpc: headers::is_grpc(&head.headers),
-                is_stream: rules.streams.iter().any(|rule| rule.matches(method, path)),
+                is_stream: rules.names_stream(method, path, &head.headers) && !is_overridden(&head),
                 is_get: head.method == Method::GET,
-                response_timeout: rules.response_timeout,
+                response_timeout,
             },
             label: Label::of(&head, &rules.keys),
             extensions: std::mem::take(&mut head.extensions),

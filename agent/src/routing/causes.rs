@@ -37,7 +37,7 @@ impl Relay {
     /// Returns the reason why this peer neither serves nor forwards a request.
     pub(super) fn explain_refusal(&self, key: &[u8], route: &Route) -> Fault {
         let (peer, shard) = (route.peer(), route.shard());
-        let Some(own) = self.owner.as_ref().filter(|own| own.member.id() == peer) else {
+        let Some(own) = self.owner_named(peer) else {
             return Cause::NotOwner.with(format!(
                 "the shard maps differ: the receiver's gives shard {shard} to peer {peer}"
             ));
@@ -99,6 +99,10 @@ impl Relay {
             ),
             Failure::Refused(fault) => (refused, self.add_map_age(fault.clone())),
             Failure::Overloaded => (refused, Cause::Overloaded.with(OVERLOADED)),
+            Failure::NoProcess(refusal) => match refusal.explain() {
+                (status, fault) if status.is_client_error() => ((Disposition::Invalid, status), fault),
+                (_, fault) => (refused, fault),
+            },
             Failure::Broken(fault) => (broken, fault.clone()),
             Failure::Reset(reason) => (
                 broken,
@@ -109,7 +113,7 @@ impl Relay {
                     .route
                     .as_ref()
                     .map_or("the service".to_owned(), |to| format!("peer {}", to.peer()));
-                let detail = format!("{server} has not responded within {:?}", self.rules.response_timeout);
+                let detail = format!("{server} has not responded within {:?}", self.settings.response_timeout);
                 (
                     (Disposition::Failed, StatusCode::GATEWAY_TIMEOUT),
                     Cause::Timeout.with(detail),

@@ -58,7 +58,7 @@ impl Exchange {
             progress,
         };
         if shape.is_stream {
-            exchange.classify(WorkKind::Expendable);
+            exchange.classify(WorkKind::NamedStream);
         }
         if shape.is_grpc && call.upload.is_open() {
             let on_message = exchange.message_recorder();
@@ -88,7 +88,7 @@ impl Exchange {
             tokio::select! {
                 biased;
                 () = self.running.until_cut() => {
-                    if self.running.kind == WorkKind::Ambiguous {
+                    if self.running.kind == WorkKind::PossibleStream {
                         tracing::warn!("cutting a call that seems endless: if it is, name it with --streams; if not, raise --drain");
                     }
                     self.upload.detach();
@@ -117,7 +117,7 @@ impl Exchange {
         self.classify(match (self.upload.is_open(), self.has_message) {
             (true, true) => WorkKind::Stream,
             (false, false) if self.quiet_until.is_some() => WorkKind::Request,
-            _ => WorkKind::Ambiguous,
+            _ => WorkKind::PossibleStream,
         });
     }
 
@@ -132,8 +132,8 @@ impl Exchange {
     fn has_messages(&self) -> bool {
         match self.running.kind {
             WorkKind::Request => false,
-            WorkKind::Ambiguous => self.shape.is_grpc,
-            WorkKind::Stream | WorkKind::Expendable => true,
+            WorkKind::PossibleStream => self.shape.is_grpc,
+            WorkKind::Stream | WorkKind::NamedStream => true,
         }
     }
 

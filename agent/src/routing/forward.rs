@@ -17,13 +17,13 @@ use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
 use super::{Call, Failure, Outcome, Relay, hop::PROBE_EVERY};
 use crate::{
-    custody::{WorkKind, ambiguous_max},
+    custody::{WorkKind, possible_stream_age_max},
     http::{
         BoxBody, BoxError, boxed,
         reply::{self, Piece},
         websocket,
     },
-    report::{Cause, PATIENCE_MIN, Record, Stage},
+    report::{Cause, Record, Stage},
 };
 
 /// The time for which a read waits for a peer that is no longer a reader of its key.
@@ -54,12 +54,15 @@ struct Delivery<'a> {
 
 impl Drop for Delivery<'_> {
     fn drop(&mut self) {
-        if let Some(serving) = self.relay.reporter.serving() {
-            let (peers, to, record) = (&self.relay.peers, self.to, &*self.record);
-            let has_timed_out =
-                !self.is_broken && record.stage == Stage::Peer && record.began.elapsed() >= PATIENCE_MIN;
-            peers.investigate(to.peer(), endpoint_of(to), self.version, serving, has_timed_out);
-        }
+        let Relay { peers, reporter, .. } = self.relay;
+        let is_uncounted = !self.is_broken && self.record.stage == Stage::Peer;
+        peers.investigate(
+            self.to.peer(),
+            endpoint_of(self.to),
+            self.version,
+            reporter,
+            is_uncounted,
+        );
     }
 }
 
@@ -115,7 +118,7 @@ impl Relay {
             }
         };
         self.peers.check(route.peer(), endpoint, &response)?;
-        let drain = self.rules.drain;
+        let drain = self.settings.drain;
         if let Some(client) = call
             .upgrade()
             .filter(|_| response.status() == StatusCode::SWITCHING_PROTOCOLS)
@@ -137,11 +140,11 @@ impl Relay {
         let mut response = reply::pass(response);
         let spared = match shape.kind_of(&response) {
             WorkKind::Request => None,
-            WorkKind::Ambiguous if !self.owner.iter().any(|own| own.custody.is_handing_over()) => {
-                Some(ambiguous_max(drain))
+            WorkKind::PossibleStream if !self.owner.iter().any(|own| own.custody.is_handing_over()) => {
+                Some(possible_stream_age_max(drain))
             }
-            WorkKind::Ambiguous | WorkKind::Stream => Some(drain),
-            WorkKind::Expendable => Some(Duration::ZERO),
+            WorkKind::PossibleStream | WorkKind::Stream => Some(drain),
+            WorkKind::NamedStream => Some(Duration::ZERO),
         };
         let rest = &mut response.body_mut().rest;
         *rest = rest.take().map(|source| {

@@ -30,6 +30,19 @@ pub(super) struct HeldRequest<'a> {
     backoff: Duration,
 }
 
+impl Relay {
+    /// Waits for a pause at the key's owner, and then for a turn. Gives up before a forwarding peer does.
+    pub(super) async fn turn_after<T>(
+        &self,
+        since: Instant,
+        pause: impl Future<Output = T>,
+    ) -> Option<(T, SemaphorePermit<'_>)> {
+        let turn = async { Some((pause.await, self.turns.acquire().await.ok()?)) };
+        let limit = self.settings.hold.max(self.settings.response_timeout / 10 * 9);
+        timeout_at(since + limit, turn).await.ok()?
+    }
+}
+
 impl<'a> HeldRequest<'a> {
     /// Counts a request as held, unless it is already.
     pub fn ensure<'b>(place: &'b mut Option<Self>, relay: &'a Relay, why: &Fault) -> Result<&'b mut Self, Failure> {
@@ -51,17 +64,11 @@ impl<'a> HeldRequest<'a> {
         Ok(place.insert(held))
     }
 
-    /// Waits while this peer owns the key but admits no request. That ends before a forwarding peer gives up.
+    /// Waits while this peer owns the key but admits no request.
     pub async fn turn_after(&mut self, pause: impl Future<Output = ()>) -> Option<SemaphorePermit<'a>> {
         self.restart_hold();
-        let rules = &self.relay.rules;
-        let turn = async {
-            pause.await;
-            self.relay.turns.acquire().await.ok()
-        };
-        timeout_at(self.since + rules.hold.max(rules.response_timeout / 10 * 9), turn)
-            .await
-            .ok()?
+        let ((), turn) = self.relay.turn_after(self.since, pause).await?;
+        Some(turn)
     }
 
     /// Records that the key had an owner until now.
@@ -71,13 +78,13 @@ impl<'a> HeldRequest<'a> {
 
     /// Waits for the next attempt after one on the route `tried`. Returns `None` if the time is over.
     pub async fn next_turn(&mut self, key: Option<&[u8]>, tried: Option<&Route>) -> Option<SemaphorePermit<'a>> {
-        let rules = &self.relay.rules;
+        let settings = &self.relay.settings;
         let deadline = *self
             .deadline
-            .get_or_insert_with(|| Instant::now().min(self.since + rules.response_timeout) + rules.hold);
+            .get_or_insert_with(|| Instant::now().min(self.since + settings.response_timeout) + settings.hold);
         // Only a new route helps a key that has no owner.
         let pause = if key.is_some() && tried.is_none() {
-            self.relay.rules.hold
+            self.relay.settings.hold
         } else {
             self.backoff
         };

@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
-use api_client::{Route, peer::Serving};
+use api_client::{Route, peer::RequestEnd};
 use futures::future::{BoxFuture, FutureExt as _, Shared, ready};
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header::HOST, request::Parts};
 use parking_lot::Mutex;
@@ -11,7 +11,11 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::call::{Call, Failure};
+use super::{
+    call::{Call, Failure},
+    proof::Proofs,
+    running::Owner,
+};
 use crate::{
     http::{
         client::{CONNECT_TIMEOUT, Client, SendError},
@@ -19,7 +23,7 @@ use crate::{
         replay::{Attempt, Upload},
         reply::{self, Body},
     },
-    report::Cause,
+    report::{Cause, Reporter},
 };
 
 const ONE: HeaderValue = HeaderValue::from_static("1");
@@ -54,14 +58,18 @@ pub(super) struct Peers {
     pub client: Arc<Client>,
     /// The namespace, as each form writes it.
     namespace: [HeaderValue; 2],
+    proofs: Arc<Proofs>,
     /// The latest probe of each endpoint.
     probes: Mutex<BTreeMap<String, Probe>>,
     /// The endpoints that [`Peers::investigate`] probes now, and the requests that have timed out there.
     suspects: Mutex<BTreeMap<String, u64>>,
 }
 
-/// A request that another peer has sent.
+/// A request that says that another peer has sent it.
+#[derive(Clone)]
 pub(super) struct Hop {
+    /// If false, the sender may be a client, or a peer of release 0.4.0 or earlier.
+    pub is_proven: bool,
     /// The fence of the sender's route, if the body may be too long to be sent again.
     fence: Option<HeaderValue>,
 }
@@ -110,10 +118,11 @@ impl ProbeResult {
 }
 
 impl Peers {
-    pub fn new(client: Arc<Client>, namespace: &str) -> Arc<Self> {
+    pub fn new(client: Arc<Client>, namespace: &str, proofs: Arc<Proofs>) -> Arc<Self> {
         Arc::new(Self {
             client,
             namespace: [namespace, &format!("{namespace};2")].map(|name| name.parse().unwrap_or(ONE)),
+            proofs,
             probes: Mutex::default(),
             suspects: Mutex::default(),
         })
@@ -125,6 +134,12 @@ impl Peers {
         fields.insert(headers::HOP, if form == Form::First { ONE } else { TWO });
         fields.insert(headers::NAMESPACE, self.namespace[form as usize].clone());
         headers::set(fields, headers::PEER, to.peer());
+        // A receiver of the first form may be a server without middleware, which could show the proof to a client.
+        if form == Form::Second
+            && let Some(proof) = self.proofs.proof_for(to.peer())
+        {
+            fields.insert(headers::PROOF, proof);
+        }
         // The client then sets the endpoint as the host.
         if (form == Form::Second || call.shape.is_grpc)
             && let Some(host) = fields.remove(HOST)
@@ -142,33 +157,39 @@ impl Peers {
         }
     }
 
-    /// Gives a peer's request its client's host again. Returns `None` for a client's request. A proxy has no `own_id`.
-    pub fn receive(&self, head: &mut Parts, own_id: Option<&str>) -> Result<Option<Hop>, Failure> {
-        let fields = &mut head.headers;
-        if fields.remove(headers::HOP).is_none() {
+    /// Gives a peer's request its client's host again. Returns `None` for a client's request. A proxy is no peer.
+    pub fn receive(&self, head: &mut Parts, own: Option<&Owner>) -> Result<Option<Hop>, Failure> {
+        if head.headers.remove(headers::HOP).is_none() {
             return Ok(None);
         }
-        let (namespace, peer) = (fields.remove(headers::NAMESPACE), fields.remove(headers::PEER));
-        let is_for_this_peer = own_id.is_some_and(|own| peer.iter().all(|peer| peer == own));
-        match &namespace {
-            Some(name) if name == "?" => return Err(Failure::Probe),
-            name if is_for_this_peer && name.iter().all(|name| self.namespace.contains(name)) => {}
-            _ => {
-                let own = own_id.map_or("a proxy".to_owned(), |id| format!("peer {id}"));
-                let detail = format!("the owner's address leads to {own}: check the owner's --advertise");
-                return Err(Failure::NotOwner(Cause::Unreachable.with(detail)));
-            }
+
+        let namespace = head.headers.remove(headers::NAMESPACE);
+        let peer = head.headers.remove(headers::PEER);
+        if namespace.as_ref().is_some_and(|name| name == "?") {
+            return Err(Failure::Probe);
         }
-        if let Some(host) = namespace.and(peer).and(fields.remove(headers::CLIENT_HOST)) {
-            if head.uri.authority().is_some() {
-                let mut uri = head.uri.clone().into_parts();
-                uri.authority = host.as_bytes().try_into().ok();
-                head.uri = Uri::from_parts(uri).map_err(|_| Failure::Invalid("the host is invalid".to_owned()))?;
-            }
-            fields.insert(HOST, host);
+        let is_meant = |own: &&Owner| {
+            peer.iter().all(|peer| peer == own.member.id())
+                && namespace.iter().all(|name| self.namespace.contains(name))
+        };
+        let Some(own) = own.filter(is_meant) else {
+            let own = own.map_or("a proxy".to_owned(), |own| format!("peer {}", own.member.id()));
+            let detail = format!("the owner's address leads to {own}: check the owner's --advertise");
+            return Err(Failure::NotOwner(Cause::Unreachable.with(detail)));
+        };
+
+        let is_proven = self
+            .proofs
+            .accepts(own.member.id(), head.headers.remove(headers::PROOF).as_ref());
+        // An older peer has no proof. But a client that can name this peer's endpoint as the host could name any other too.
+        if let Some(host) = namespace.and(peer).and(head.headers.remove(headers::CLIENT_HOST))
+            && (is_proven || has_host(head, &own.endpoint))
+        {
+            set_host(head, host)?;
         }
         Ok(Some(Hop {
-            fence: fields.remove(headers::ROUTE),
+            is_proven,
+            fence: head.headers.remove(headers::ROUTE),
         }))
     }
 
@@ -202,34 +223,41 @@ impl Peers {
     }
 
     /// Tells the mesh if a peer that has left a request unanswered cannot be reached. No request waits for this probe.
-    /// Such a peer counts no request, so one that `has_timed_out` then counts here.
+    /// Such a peer counts no request, so one that `is_uncounted` here is then counted after all.
     pub fn investigate(
         self: &Arc<Self>,
         peer: &str,
         endpoint: &str,
         version: Version,
-        serving: &Serving,
-        has_timed_out: bool,
+        reporter: &Arc<Reporter>,
+        is_uncounted: bool,
     ) {
         let Ok(runtime) = Handle::try_current() else { return };
         let mut suspects = self.suspects.lock();
-        if let Some(timeouts) = suspects.get_mut(endpoint) {
-            *timeouts += u64::from(has_timed_out);
+        if let Some(uncounted) = suspects.get_mut(endpoint) {
+            *uncounted += u64::from(is_uncounted);
             return;
         }
-        suspects.insert(endpoint.to_owned(), u64::from(has_timed_out));
+        suspects.insert(endpoint.to_owned(), u64::from(is_uncounted));
         drop(suspects);
-        let (this, serving) = (Arc::clone(self), serving.clone());
-        let (peer, endpoint) = (peer.to_owned(), endpoint.to_owned());
+
+        let this = Arc::clone(self);
+        let reporter = Arc::clone(reporter);
+        let peer = peer.to_owned();
+        let endpoint = endpoint.to_owned();
         runtime.spawn(async move {
             let pause = sleep(PROBE_EVERY);
             let result = ask(Arc::clone(&this.client), endpoint.clone(), version).await;
-            let form = result
-                .into_form(&endpoint)
-                .inspect_err(|why| serving.report_unreachable(&peer, why));
+            let failure = result.into_form(&endpoint).err();
+            if let Some((serving, why)) = reporter.serving().zip(failure.as_ref()) {
+                serving.report_unreachable(&peer, why);
+            }
+
             pause.await;
-            let timeouts = this.suspects.lock().remove(&endpoint).filter(|_| form.is_err());
-            (0..timeouts.unwrap_or(0)).for_each(|_| serving.count_undelivered());
+            let uncounted = this.suspects.lock().remove(&endpoint).unwrap_or(0);
+            if failure.is_some() {
+                (0..uncounted).for_each(|_| reporter.count_for_mesh(RequestEnd::Undelivered));
+            }
         });
     }
 
@@ -269,6 +297,22 @@ impl Peers {
         }
         answer
     }
+}
+
+fn has_host(head: &Parts, endpoint: &str) -> bool {
+    let authority = head.uri.authority().map(|authority| authority.as_str().as_bytes());
+    let host = authority.or(head.headers.get(HOST).map(HeaderValue::as_bytes));
+    host.is_some_and(|host| host.eq_ignore_ascii_case(endpoint.as_bytes()))
+}
+
+fn set_host(head: &mut Parts, host: HeaderValue) -> Result<(), Failure> {
+    if head.uri.authority().is_some() {
+        let mut uri = head.uri.clone().into_parts();
+        uri.authority = host.as_bytes().try_into().ok();
+        head.uri = Uri::from_parts(uri).map_err(|_| Failure::Invalid("the host is invalid".to_owned()))?;
+    }
+    head.headers.insert(HOST, host);
+    Ok(())
 }
 
 /// Sends a request that every release refuses, because no namespace has that name.

@@ -18,8 +18,11 @@ use crate::{
 /// A proxy has no process.
 impl Serve for Option<Arc<dyn Upstreams + '_>> {
     async fn serve(&mut self, mut running: Running, call: &mut Call) -> Outcome {
-        let key = running.claim.as_ref().zip(running.work.slot());
-        let upstream = self.as_ref().and_then(|upstreams| upstreams.for_key(key));
+        let key = running.claim.as_ref().zip(running.work.hash());
+        let upstream = match &running.visit {
+            Some(visit) => Some(visit.upstream()),
+            None => self.as_ref().and_then(|upstreams| upstreams.for_key(key)),
+        };
         let upstream =
             upstream.ok_or_else(|| Failure::Refused(Cause::ServiceDown.with("the key's process is not running")));
         let attempt = upstream.and_then(|upstream| Ok((upstream, call.attempt()?)));

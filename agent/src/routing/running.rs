@@ -23,6 +23,7 @@ use super::{
 use crate::{
     custody::{Custody, Refusal, SLOW, Work, WorkKind},
     http::headers,
+    process::per_key::Visit,
     report::{Cause, Fault},
 };
 
@@ -33,6 +34,8 @@ const STREAMS_MAX: usize = 30_000;
 /// The peer that serves requests here.
 pub(super) struct Owner {
     pub member: Member,
+    /// The address that it has joined with.
+    pub endpoint: String,
     pub custody: Arc<Custody>,
     /// The fate of a service that has failed, such as "has exited with code 1".
     pub ending: OnceLock<String>,
@@ -54,10 +57,11 @@ pub(super) enum Access {
 }
 
 impl Owner {
-    pub fn new(member: Member, custody: Arc<Custody>, unanswered_max: usize) -> Self {
+    pub fn new(member: Member, endpoint: String, custody: Arc<Custody>, unanswered_max: usize) -> Self {
         Self {
             load: Load::new(member.clone()),
             member,
+            endpoint,
             custody,
             ending: OnceLock::new(),
             token_texts: Mutex::default(),
@@ -69,9 +73,11 @@ impl Owner {
     /// Returns the right to serve one request.
     pub fn admit(self: &Arc<Self>, key: Option<&[u8]>, access: Access, call: &Call) -> Result<Running, Refusal> {
         let (member, namespace) = (&self.member, &self.custody.namespace);
+        // A process that saves at its exit could never save again after it has loaded another peer's key.
+        let may_be_reader = access == Access::Read && !self.custody.limits.exits_first;
         let read = key.filter(|_| access != Access::Write).map(|key| {
             let hold = member.hold_read_in(namespace, key);
-            hold.filter(|hold| !hold.is_reader || access == Access::Read)
+            hold.filter(|hold| !hold.is_reader || may_be_reader)
                 .ok_or(Refusal::NotOwner)
         });
         let hold = read.transpose()?;
@@ -91,6 +97,7 @@ impl Owner {
             reader,
             revoked: None,
             has_place: false,
+            visit: None,
         })
     }
 }
@@ -108,6 +115,8 @@ pub(crate) struct Running {
     revoked: Option<Instant>,
     /// True while it counts as unanswered.
     has_place: bool,
+    /// Present if its key has a process of its own.
+    pub(super) visit: Option<Visit>,
 }
 
 impl Drop for Running {
@@ -166,7 +175,8 @@ impl Running {
                 let format = || [claim.token.to_string(), claim.token.fence()].map(|text| text.parse().ok());
                 if let [Some(token), Some(fence)] = texts.entry(claim.token).or_insert_with(format) {
                     headers.insert(headers::TOKEN, token.clone());
-                    headers.insert(headers::FENCE, fence.clone());
+                    let of_run = self.visit.as_ref().and_then(Visit::fence);
+                    headers.insert(headers::FENCE, of_run.unwrap_or_else(|| fence.clone()));
                 }
                 (&claim.shard, claim.range)
             }
@@ -199,7 +209,7 @@ impl Running {
     }
 
     pub(super) fn classify(&mut self, kind: WorkKind) {
-        if self.kind != WorkKind::Expendable && std::mem::replace(&mut self.kind, kind) != kind {
+        if self.kind != WorkKind::NamedStream && std::mem::replace(&mut self.kind, kind) != kind {
             self.work.classify(kind);
         }
     }
@@ -211,7 +221,7 @@ impl Running {
         };
         let grace = match self.kind {
             WorkKind::Request => self.owner.custody.limits.drain,
-            WorkKind::Ambiguous | WorkKind::Stream | WorkKind::Expendable => SLOW,
+            WorkKind::PossibleStream | WorkKind::Stream | WorkKind::NamedStream => SLOW,
         };
         let reading_ends = async {
             hold.revoked().await;

@@ -9,13 +9,13 @@ use super::*;
 const DRAIN: Duration = Duration::from_secs(10);
 const STOP_TIMEOUT: Duration = Duration::from_secs(25);
 const KINDS: [WorkKind; 4] = [
-    WorkKind::Expendable,
+    WorkKind::NamedStream,
     WorkKind::Request,
-    WorkKind::Ambiguous,
+    WorkKind::PossibleStream,
     WorkKind::Stream,
 ];
 /// The shard that moves. Key 2 belongs to another.
-const SHARD: Scope = Some(0)..=Some(1);
+const SHARD: KeyRange = Some(0)..=Some(1);
 
 /// A number picks one of the open pieces of work, or a key.
 #[derive(Debug, Clone, Copy)]
@@ -69,7 +69,7 @@ struct World {
     /// The lowest token that each key may still get.
     floors: [u64; 3],
     jobs: Vec<Job>,
-    gates: Vec<(GateId, Scope, Purpose, Duration)>,
+    gates: Vec<(GateId, KeyRange, Purpose, Duration)>,
 }
 
 type Checked = Result<(), &'static str>;
@@ -102,8 +102,8 @@ impl World {
         }
     }
 
-    fn busy(&self, scope: Scope) -> impl Iterator<Item = &Job> {
-        let jobs = self.jobs.iter().filter(move |job| scope.contains(&job.id.0));
+    fn busy(&self, keys: KeyRange) -> impl Iterator<Item = &Job> {
+        let jobs = self.jobs.iter().filter(move |job| keys.contains(&job.id.0));
         jobs.filter(|job| job.ends.is_none_or(|ends| self.now < ends))
     }
 
@@ -119,9 +119,9 @@ impl World {
             mesh_epoch: 1,
             shard_epoch: self.token,
         };
-        let (slot, grant) = (
+        let (hash, claim) = (
             Some(key),
-            Grant {
+            ShownClaim {
                 token,
                 shard: 0,
                 range: None,
@@ -129,21 +129,21 @@ impl World {
         );
         let (id, token) = match self
             .machine
-            .admit(self.now, slot, Some(grant), is_nested, self.jobs.len())
+            .admit(self.now, hash, Some(claim), is_nested, self.jobs.len())
         {
             Ok((id, _)) if self.plant == Some(Plant::NewestToken) => (id, self.token),
-            Ok((id, grant)) => (id, grant.unwrap().token.shard_epoch),
-            Err(Obstacle::Token) => {
+            Ok((id, claim)) => (id, claim.unwrap().token.shard_epoch),
+            Err(WaitReason::Token) => {
                 return ensure(
-                    self.busy(slot..=slot).any(|job| job.token != self.token),
+                    self.busy(hash..=hash).any(|job| job.token != self.token),
                     "needless wait",
                 );
             }
-            Err(Obstacle::Gate) => {
-                return ensure(self.gates.iter().any(|gate| gate.1.contains(&slot)), "needless wait");
+            Err(WaitReason::Gate) => {
+                return ensure(self.gates.iter().any(|gate| gate.1.contains(&hash)), "needless wait");
             }
         };
-        ensure(self.busy(slot..=slot).all(|job| job.token == token), "two tokens")?;
+        ensure(self.busy(hash..=hash).all(|job| job.token == token), "two tokens")?;
         ensure(
             token >= std::mem::replace(&mut self.floors[key as usize], token),
             "token fell",
@@ -169,8 +169,8 @@ impl World {
         let works_until = match job.kind {
             _ if is_seen => self.now,
             WorkKind::Request => self.now + DRAIN,
-            WorkKind::Ambiguous => job.began + DRAIN,
-            WorkKind::Stream | WorkKind::Expendable => job.began + SLOW,
+            WorkKind::PossibleStream => job.began + DRAIN,
+            WorkKind::Stream | WorkKind::NamedStream => job.began + SLOW,
         };
         job.ends = Some(works_until.max(self.now) + self.settle);
         self.machine.finish(
@@ -180,9 +180,9 @@ impl World {
         );
     }
 
-    fn add_gate(&mut self, scope: Scope, purpose: Purpose) {
-        let id = self.machine.add_gate(self.now, scope.clone(), purpose);
-        self.gates.push((id, scope, purpose, self.now));
+    fn add_gate(&mut self, keys: KeyRange, purpose: Purpose) {
+        let id = self.machine.add_gate(self.now, keys.clone(), purpose);
+        self.gates.push((id, keys, purpose, self.now));
     }
 
     fn apply(&mut self, event: Event) -> Checked {
@@ -241,21 +241,25 @@ impl World {
     }
 
     fn check(&mut self) -> Checked {
-        for (id, scope, purpose, since) in self.gates.clone() {
+        for (id, keys, purpose, since) in self.gates.clone() {
             let is_past_deadline = self.machine.hand_over.as_ref().is_some_and(|time| self.now >= time.end);
             match self.machine.advance(self.now, id) {
-                Some(Verdict::Finished) => ensure(self.busy(scope).count() == 0, "busy key left")?,
-                Some(Verdict::Cancelled) => ensure(
+                Some(DrainResult::Finished) => ensure(self.busy(keys).count() == 0, "busy key left")?,
+                Some(DrainResult::Cancelled) => ensure(
                     purpose == Purpose::Move && self.now >= since + DRAIN,
                     "early cancellation",
                 )?,
-                Some(Verdict::Overdue) => ensure(purpose == Purpose::Stop || is_past_deadline, "early end")?,
+                Some(DrainResult::Overdue) => ensure(purpose == Purpose::Stop || is_past_deadline, "early end")?,
                 None => {}
             }
         }
         for job in self.machine.cuts.drain(..) {
             let job = &mut self.jobs[job];
-            let age_min = if job.kind == WorkKind::Ambiguous { DRAIN } else { SLOW };
+            let age_min = if job.kind == WorkKind::PossibleStream {
+                DRAIN
+            } else {
+                SLOW
+            };
             ensure(
                 job.kind != WorkKind::Request && self.now >= job.began + age_min,
                 "call was cut",
@@ -269,7 +273,7 @@ impl World {
         events.iter().try_for_each(|event| self.apply(*event))
     }
 
-    /// Lets time pass while only cut work ends. Each gate must reach a verdict.
+    /// Lets time pass while only cut work ends. Each gate must reach its result.
     fn run_out(&mut self) -> Checked {
         for _ in 0..14 {
             while let Some(job) = self.jobs.iter().position(|job| job.is_cut && job.ends.is_none()) {
@@ -285,7 +289,7 @@ impl World {
         )
     }
 
-    fn verdict(&mut self) -> Option<Verdict> {
+    fn result(&mut self) -> Option<DrainResult> {
         self.machine.advance(self.now, self.gates[0].0)
     }
 }
@@ -294,7 +298,7 @@ impl World {
 fn play_all_orders(plant: Option<Plant>) -> Result<(), (&'static str, Vec<Event>)> {
     let alphabet = [
         Event::Request(0),
-        Event::Classify(0, WorkKind::Ambiguous),
+        Event::Classify(0, WorkKind::PossibleStream),
         Event::Respond(0),
         Event::Cancel(0),
         Event::Split,

@@ -17,6 +17,7 @@ use rustix::process::{Pid, getpid};
 use super::{
     kernel::send_signal,
     procfs::{Process, Tree},
+    supervisor::INITS,
 };
 
 const SHELLS: [&str; 7] = ["sh", "ash", "bash", "busybox", "dash", "ksh", "zsh"];
@@ -46,34 +47,69 @@ fn is_runner(process: &Process) -> bool {
         .is_some_and(|name| RUNNERS.contains(&name))
 }
 
-/// Lists the processes at or below `process` that must get a signal, parents first. None gets it from another one.
-fn recipients(tree: &Tree, process: &Process, signal: i32) -> Vec<Pid> {
-    let (handles, is_runner) = (process.handles(signal), is_runner(process));
-    let is_wrapper = is_shell(process) || signal == SIGTERM && process.ignores(signal);
-    // A shell's trap may signal background jobs, but it runs only after the foreground job has ended.
-    let is_unreached = |child: &&Process| is_runner || is_wrapper && (!handles || is_in_foreground(child));
-    let unreached = tree.children(process.id).iter().filter(is_unreached);
-    let mut found = Vec::from_iter(unreached.flat_map(|child| recipients(tree, child, signal)));
-    // At a stop, a shell must not go on to its next command.
-    if !is_runner && (handles || signal == SIGTERM && !found.is_empty()) {
-        found.insert(0, process.id);
-    }
-    found
+#[derive(Clone, Copy)]
+enum Delivery {
+    /// A signal that the agent passes on.
+    Forward(i32),
+    /// A stop with this signal. A process that has no handler for it gets `SIGTERM` instead.
+    Stop(i32),
 }
 
-/// Returns the recipients of a signal for `process`. If none handles it, the process itself gets it.
-fn resolve(tree: &Tree, process: &Process, signal: i32) -> Vec<Pid> {
-    let found = recipients(tree, process, signal);
-    if found.is_empty() { vec![process.id] } else { found }
+impl Delivery {
+    fn is_handled_by(self, process: &Process) -> bool {
+        match self {
+            Self::Forward(signal) => process.handles(signal),
+            Self::Stop(signal) => process.handles(signal) || process.handles(SIGTERM),
+        }
+    }
+
+    /// Lists the processes at or below `process` that must get a signal, parents first. None gets it from another one.
+    fn recipients<'a>(self, tree: &'a Tree, process: &'a Process) -> Vec<&'a Process> {
+        let is_stop = matches!(self, Self::Stop(_));
+        let handles = self.is_handled_by(process);
+        let is_runner = is_runner(process);
+        let is_wrapper = is_shell(process) || is_stop && !handles && process.ignores(SIGTERM);
+
+        // A shell's trap may signal background jobs, but it runs only after the foreground job has ended.
+        let is_unreached = |child: &&Process| is_runner || is_wrapper && (!handles || is_in_foreground(child));
+        let unreached = tree.children(process.id).iter().filter(is_unreached);
+        let mut found = Vec::from_iter(unreached.flat_map(|child| self.recipients(tree, child)));
+
+        // At a stop, a shell must not go on to its next command.
+        if !is_runner && (handles || is_stop && !found.is_empty()) {
+            found.insert(0, process);
+        }
+        found
+    }
+
+    /// Returns the recipients of a signal for `process`. If none handles it, the process itself gets it.
+    fn resolve<'a>(self, tree: &'a Tree, process: &'a Process) -> Vec<&'a Process> {
+        let found = self.recipients(tree, process);
+        if found.is_empty() { vec![process] } else { found }
+    }
+}
+
+/// Returns true if a process may take `signal` as its order to stop.
+fn understands(tree: &Tree, process: &Process, signal: i32) -> bool {
+    // An init passes every signal on to its child, and shows no handler while it waits for one.
+    if INITS.contains(&&*process.name) {
+        let mut children = tree.children(process.id).iter();
+        return children.any(|child| understands(tree, child, signal));
+    }
+    process.handles(signal)
 }
 
 /// Passes a signal on to the command, or to the servers below its wrappers.
 pub(super) fn forward(command: Pid, signal: i32) {
-    let found = Process::read(command).map(|command| resolve(&Tree::read(), &command, signal));
-    found.into_iter().flatten().for_each(|id| send_signal(id, signal));
+    let Some(command) = Process::read(command) else {
+        return;
+    };
+    for recipient in Delivery::Forward(signal).resolve(&Tree::read_own(), &command) {
+        send_signal(recipient.id, signal);
+    }
 }
 
-/// The time at which a process gets `SIGTERM`, once the keeper is its parent.
+/// The time at which a process gets its stop signal, once the keeper is its parent.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Turn {
     /// The command, or a server whose wrappers had no handler and so have forwarded nothing.
@@ -85,34 +121,45 @@ enum Turn {
     Done,
 }
 
-/// A graceful stop, in which the keeper sends each process at most one `SIGTERM`.
+/// A graceful stop, in which the keeper sends each process a signal at most once.
 pub(super) struct Termination {
+    /// The stop signal for the processes that have a handler for it.
+    signal: i32,
+    /// The processes that got another stop signal than `SIGTERM`. A handler does not prove that it stops them.
+    spared_sigterm: Vec<Pid>,
     turns: HashMap<Pid, Turn>,
     /// The processes that had a handler when the stop began.
     servers: Vec<Pid>,
     late_ms: u64,
     grace_ms: u64,
     /// The end of the grace of the server that got its signal last.
-    pub kill_ms: u64,
+    kill_ms: u64,
 }
 
 impl Termination {
-    pub fn new(command: Pid, now_ms: u64, grace_ms: u64) -> Self {
-        let tree = Tree::read();
+    pub fn new(command: Pid, signal: i32, now_ms: u64, grace_ms: u64) -> Self {
+        let tree = Tree::read_own();
+        let stop = Delivery::Stop(signal);
         let (mut turns, mut servers) = (HashMap::from([(command, Turn::Now)]), Vec::new());
         let mut below_handler = HashSet::new();
         for parent in tree.descendants(getpid()) {
             let mut turn = Turn::Now;
-            if below_handler.contains(&parent.id) || parent.handles(SIGTERM) && !is_runner(parent) {
+            if below_handler.contains(&parent.id) || stop.is_handled_by(parent) && !is_runner(parent) {
                 below_handler.extend(tree.children(parent.id).iter().map(|child| child.id));
                 turn = Turn::Late;
             }
-            for child in tree.children(parent.id).iter().filter(|child| child.handles(SIGTERM)) {
+            for child in tree
+                .children(parent.id)
+                .iter()
+                .filter(|child| stop.is_handled_by(child))
+            {
                 turns.insert(child.id, turn);
                 servers.push(child.id);
             }
         }
         Self {
+            signal,
+            spared_sigterm: Vec::new(),
             turns,
             servers,
             late_ms: now_ms + grace_ms / 2,
@@ -137,8 +184,14 @@ impl Termination {
     }
 
     /// Signals the keeper's children whose turn has come. Orphans become such children without notice.
-    pub fn advance(&mut self, now_ms: u64) {
-        let (tree, is_late) = (Tree::read(), now_ms >= self.late_ms);
+    /// Returns false once the grace has ended.
+    pub fn advance(&mut self, now_ms: u64) -> bool {
+        let tree = Tree::read_own();
+        if now_ms >= self.kill_ms {
+            return self.fall_back_to_sigterm(&tree, now_ms);
+        }
+
+        let is_late = now_ms >= self.late_ms;
         let children = tree.children(getpid());
         let others_have_exited = children.iter().all(|child| self.turn(&tree, child) == Turn::Last);
         for child in children {
@@ -146,24 +199,54 @@ impl Termination {
             let is_due = match turn {
                 Turn::Now => true,
                 Turn::Late => is_late,
-                Turn::Last => others_have_exited || is_late && child.handles(SIGTERM),
+                Turn::Last => others_have_exited || is_late && Delivery::Stop(self.signal).is_handled_by(child),
                 Turn::Done => false,
             };
             if is_due {
                 if turn == Turn::Late {
-                    self.kill_ms = self.late_ms + self.grace_ms;
+                    self.kill_ms = self.kill_ms.max(self.late_ms + self.grace_ms);
                 }
                 self.terminate(&tree, child);
             }
         }
+        true
+    }
+
+    /// Sends `SIGTERM` to the processes that another stop signal has not ended, and begins a new grace.
+    /// An earlier `SIGTERM` could interrupt a save. Returns false if there is no such process.
+    fn fall_back_to_sigterm(&mut self, tree: &Tree, now_ms: u64) -> bool {
+        let spared = std::mem::take(&mut self.spared_sigterm);
+        let mut remaining = tree.descendants(getpid());
+        remaining.retain(|process| spared.contains(&process.id) && !process.has_exited);
+        if remaining.is_empty() {
+            return false;
+        }
+
+        tracing::warn!(
+            signal = self.signal,
+            "the command has not exited within --drain after its stop signal: sending SIGTERM"
+        );
+        for process in remaining {
+            send_signal(process.id, SIGTERM);
+        }
+        self.signal = SIGTERM;
+        self.kill_ms = now_ms + self.grace_ms;
+        true
     }
 
     fn terminate(&mut self, tree: &Tree, process: &Process) {
-        for id in resolve(tree, process, SIGTERM) {
-            if self.turns.insert(id, Turn::Done) != Some(Turn::Done) {
-                send_signal(id, SIGTERM);
-                send_signal(id, SIGCONT);
+        for recipient in Delivery::Stop(self.signal).resolve(tree, process) {
+            if self.turns.insert(recipient.id, Turn::Done) == Some(Turn::Done) {
+                continue;
             }
+
+            if self.signal != SIGTERM && understands(tree, recipient, self.signal) {
+                self.spared_sigterm.push(recipient.id);
+                send_signal(recipient.id, self.signal);
+            } else {
+                send_signal(recipient.id, SIGTERM);
+            }
+            send_signal(recipient.id, SIGCONT);
         }
         self.turns.insert(process.id, Turn::Done);
     }

@@ -5,15 +5,24 @@
 use std::{
     io,
     mem::zeroed,
-    os::fd::{AsRawFd as _, FromRawFd as _, OwnedFd},
-    ptr,
+    os::{
+        fd::{AsFd, AsRawFd as _, BorrowedFd, FromRawFd as _, OwnedFd},
+        unix::process::CommandExt as _,
+    },
+    process::Command,
+    ptr, thread,
+    time::{Duration, Instant},
 };
 
 use libc::{BPF_ABS, BPF_JEQ, BPF_JMP, BPF_LD, BPF_RET, BPF_W, c_int, sock_filter, sock_fprog};
 use rustix::{
+    io::Errno,
     net::{AddressFamily, SocketFlags, SocketType, socketpair},
-    process::Pid,
+    process::{Pid, Resource, Rlimit, geteuid, setrlimit},
+    thread::set_thread_res_uid,
 };
+
+use super::procfs;
 
 /// From `fcntl.h`. The libc crate lacks it.
 const F_SETSIG: c_int = 10;
@@ -25,10 +34,139 @@ fn check(result: c_int) -> io::Result<c_int> {
     }
 }
 
-/// Sends any signal, including a real-time one. The process may have exited.
-pub(super) fn send_signal(process: Pid, signal: c_int) {
+/// Copies this process, which must have no other thread. Returns the copy's id, and `None` in the copy.
+pub(super) fn fork() -> Result<Option<Pid>, Errno> {
+    // SAFETY: Only the spawner and its first copy call this. They have one thread, so no lock is held by another.
+    let result = check(unsafe { libc::fork() });
+    result
+        .map(Pid::from_raw)
+        .map_err(|error| Errno::from_io_error(&error).unwrap_or(Errno::AGAIN))
+}
+
+/// Makes a file the standard input.
+pub(super) fn replace_input(file: BorrowedFd<'_>) -> io::Result<()> {
+    // SAFETY: The descriptor is open, and no object owns the standard input.
+    check(unsafe { libc::dup2(file.as_raw_fd(), libc::STDIN_FILENO) }).map(drop)
+}
+
+/// Waits until a descriptor has input or has ended, for at most `limit`. Returns true for each such descriptor.
+pub(super) fn wait_for_input<const N: usize>(files: [Option<BorrowedFd<'_>>; N], limit: Duration) -> [bool; N] {
+    let mut files = files.map(|file| libc::pollfd {
+        fd: file.map_or(-1, |file| file.as_raw_fd()),
+        events: libc::POLLIN,
+        revents: 0,
+    });
+
+    let began = Instant::now();
+    loop {
+        let left_ms = limit.saturating_sub(began.elapsed()).as_micros().div_ceil(1_000);
+        // SAFETY: The array has this length.
+        let result = check(unsafe { libc::poll(files.as_mut_ptr(), N as _, left_ms.try_into().unwrap_or(c_int::MAX)) });
+        if !result.is_err_and(|error| error.kind() == io::ErrorKind::Interrupted) {
+            return files.map(|file| file.revents != 0);
+        }
+    }
+}
+
+pub(super) fn ignore_signal(signal: c_int) {
+    // SAFETY: It installs no handler.
+    unsafe { libc::signal(signal, libc::SIG_IGN) };
+}
+
+/// Blocks or unblocks `SIGCHLD` for this thread, and returns the set with that signal. It neither allocates nor locks.
+fn mask_child_signal(how: c_int) -> libc::sigset_t {
+    // SAFETY: The set is initialised before its use, and the old mask may be null.
+    unsafe {
+        let mut set = zeroed();
+        libc::sigemptyset(&raw mut set);
+        libc::sigaddset(&raw mut set, libc::SIGCHLD);
+        libc::pthread_sigmask(how, &raw const set, ptr::null_mut());
+        set
+    }
+}
+
+/// A descriptor that has input after a `SIGCHLD` (`signalfd(2)`).
+pub(super) struct ChildSignals(OwnedFd);
+
+impl ChildSignals {
+    /// Call it before this process has any other thread.
+    pub fn new() -> io::Result<Self> {
+        let set = mask_child_signal(libc::SIG_BLOCK);
+        // SAFETY: The set outlives the call, which returns a new descriptor.
+        unsafe {
+            let result = libc::signalfd(-1, &raw const set, libc::SFD_CLOEXEC | libc::SFD_NONBLOCK);
+            Ok(Self(OwnedFd::from_raw_fd(check(result)?)))
+        }
+    }
+
+    pub fn clear(&self) {
+        rustix::io::read(&self.0, &mut [0; size_of::<libc::signalfd_siginfo>()]).ok();
+    }
+}
+
+impl AsFd for ChildSignals {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.0.as_fd()
+    }
+}
+
+/// Sends any signal, including a real-time one. The process may have exited. Returns false if the kernel refuses.
+///
+/// Without `CAP_KILL`, it refuses a signal for another user's process. `CAP_SETUID` lets the caller send it as that user.
+pub(super) fn send_signal(process: Pid, signal: c_int) -> bool {
+    try_signal(process, signal) || try_signal_as_its_user(process, signal)
+}
+
+fn try_signal(process: Pid, signal: c_int) -> bool {
     // SAFETY: The call takes only integers.
-    unsafe { libc::kill(process.as_raw_pid(), signal) };
+    let result = check(unsafe { libc::kill(process.as_raw_pid(), signal) });
+    !result.is_err_and(|error| error.kind() == io::ErrorKind::PermissionDenied)
+}
+
+fn try_signal_as_its_user(process: Pid, signal: c_int) -> bool {
+    let Some(user) = procfs::real_user(process) else {
+        return try_signal(process, signal);
+    };
+
+    // Only this short thread changes its user. It keeps its real user id, so that the other user cannot signal it.
+    let send = move || set_thread_res_uid(None, user, None).is_ok() && try_signal(process, signal);
+    let sender = thread::Builder::new().spawn(send);
+    sender.is_ok_and(|sender| sender.join().unwrap_or(false))
+}
+
+/// Kills a process in any way that the caller has. Returns false if it may survive.
+pub(super) fn kill(process: Pid) -> bool {
+    if send_signal(process, libc::SIGKILL) {
+        return true;
+    }
+
+    // Signal-driven I/O has a rule of its own: the machine's root needs no capability. The kernel reports no refusal.
+    if geteuid().is_root() {
+        drop(KillOnClose::of_owner(process.as_raw_pid()));
+    }
+    false
+}
+
+/// Makes a command start with this limit of open files. It ignores the signals of the mask, and no others.
+pub(super) fn set_before_exec(command: &mut Command, open_files: Rlimit, ignored_signals: u64) {
+    let set = move || {
+        for signal in 1..=u64::BITS as c_int {
+            let is_ignored = ignored_signals >> (signal - 1) & 1 == 1;
+            let handler = if is_ignored { libc::SIG_IGN } else { libc::SIG_DFL };
+            // The kernel's `sigaction` begins with the handler. libc refuses its own two signals, which its `posix_spawn`
+            // has left ignored in the spawner.
+            let action = [handler, 0, 0, 0, 0];
+            // SAFETY: The array is at least as large as that structure, and the old action may be null.
+            unsafe {
+                let old = ptr::null_mut::<usize>();
+                libc::syscall(libc::SYS_rt_sigaction, signal, action.as_ptr(), old, size_of::<u64>());
+            }
+        }
+        mask_child_signal(libc::SIG_UNBLOCK);
+        Ok(setrlimit(Resource::Nofile, open_files)?)
+    };
+    // SAFETY: The closure only makes system calls. It neither allocates nor locks.
+    unsafe { command.pre_exec(set) };
 }
 
 /// Makes the kernel kill a process group when this is dropped, or when this process ends in any way.
@@ -42,10 +180,15 @@ pub(super) struct KillOnClose {
 impl KillOnClose {
     /// `group` may also be a process that does not lead a group yet.
     pub fn new(group: Pid) -> io::Result<Self> {
+        Self::of_owner(-group.as_raw_pid())
+    }
+
+    /// `owner` is the id of a process, or the negated id of a group.
+    fn of_owner(owner: c_int) -> io::Result<Self> {
         let pair = socketpair(AddressFamily::UNIX, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
         let ends = <[OwnedFd; 2]>::from(pair);
         for (command, value) in [
-            (libc::F_SETOWN, -group.as_raw_pid()),
+            (libc::F_SETOWN, owner),
             (F_SETSIG, libc::SIGKILL),
             (libc::F_SETFL, libc::O_ASYNC),
         ] {
@@ -86,6 +229,12 @@ impl KillTimer {
 /// Each call waits for [`GroupCalls::admit`], and fails once this is closed.
 pub(super) struct GroupCalls(OwnedFd);
 
+impl AsFd for GroupCalls {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.0.as_fd()
+    }
+}
+
 impl GroupCalls {
     /// Needs Linux 5.7, and `CAP_SYS_ADMIN` or `no_new_privs`. It does not set the latter, which would break `sudo`.
     pub fn intercept() -> io::Result<Self> {
@@ -122,7 +271,7 @@ impl GroupCalls {
         }
     }
 
-    /// Waits for a call, and lets it continue after `prepare`. That gets the process or thread whose group changes.
+    /// Lets a waiting call continue after `prepare`. That gets the process or thread whose group changes.
     pub fn admit(&self, prepare: impl FnOnce(Pid)) -> io::Result<()> {
         // SAFETY: All-zero bytes are a valid `seccomp_notif`.
         let mut call = unsafe { zeroed::<libc::seccomp_notif>() };

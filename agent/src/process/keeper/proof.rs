@@ -4,7 +4,7 @@
 //! So each keeper has one byte after the file's JSON. It makes the file invalid, until one of the two has seen that end.
 //! Sentinels of all releases discard an invalid file, and the lease then decides.
 
-use std::{fs::File, io, os::unix::fs::FileExt as _};
+use std::{collections::BTreeSet, fs::File, io, os::unix::fs::FileExt as _};
 
 /// Keeps the proof locked until it is dropped.
 pub(super) struct ProofShare {
@@ -15,7 +15,7 @@ pub(super) struct ProofShare {
 
 impl ProofShare {
     /// Makes the file invalid, at the first position that is not `taken`.
-    pub fn set_mark(&mut self, taken: &[u64]) -> io::Result<()> {
+    pub fn set_mark(&mut self, taken: &BTreeSet<u64>) -> io::Result<()> {
         let mut bytes = vec![0; usize::try_from(self.file.metadata()?.len()).map_err(io::Error::other)?];
         self.file.read_exact_at(&mut bytes, 0)?;
         let last = bytes.iter().rposition(|byte| *byte == b'}');

@@ -1,12 +1,12 @@
-//! The agent as the parent of its keepers: it reaps all children, passes signals on, and finishes a dead keeper's job.
+//! The agent as the parent of its keepers: it reaps all children, and finishes a dead keeper's job.
 
 use std::{
+    collections::BTreeSet,
     env,
     fs::File,
-    io::{self, IsTerminal as _},
+    io,
     os::fd::{AsFd as _, OwnedFd},
-    process::Command,
-    sync::{Arc, LazyLock, Weak},
+    sync::{Arc, LazyLock, OnceLock, Weak},
 };
 
 use api_client::{Error, Result};
@@ -15,20 +15,23 @@ use rustix::process::{Pid, WaitStatus, getpid, getppid, set_child_subreaper};
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
     sync::watch,
-    time::timeout,
+    time::{sleep, timeout},
 };
 
 use super::{
-    CHECK_EVERY, exit_code, forwarded_signals,
-    kernel::send_signal,
-    order::Order,
+    CHECK_EVERY, exit_code, foreign,
+    inheritance::Inheritance,
+    kernel::{kill, send_signal},
+    order::{Order, Program},
     procfs::{self, Process, Tree},
     proof::ProofShare,
-    reap, tether,
+    reap, signals,
+    spawner::{self, Spawner},
+    tether,
 };
 
 /// Programs for a container's process 1 that exit when their child does.
-const INITS: [&str; 6] = [
+pub(super) const INITS: [&str; 6] = [
     "catatonit",
     "docker-init",
     "dumb-init",
@@ -45,8 +48,14 @@ static IS_CONTAINED: LazyLock<bool> = LazyLock::new(|| {
         || env::var("SYSTEMD_EXEC_PID").is_ok_and(|id| id == getpid().to_string())
 });
 
+/// The agent's state at its start.
+static INHERITANCE: OnceLock<Inheritance> = OnceLock::new();
+
 /// The keepers whose descendants may live.
 static KEEPERS: Mutex<Vec<Entry>> = Mutex::new(Vec::new());
+
+/// `None` before the first keeper, and after its death.
+static SPAWNER: Mutex<Option<Spawner>> = Mutex::new(None);
 
 struct Entry {
     id: Pid,
@@ -77,10 +86,8 @@ pub fn supervise() -> Result<()> {
     let start = || {
         procfs::check()?;
         set_child_subreaper(Some(getpid()))?;
-        // A terminal's new size is not meant for the service, and it stops Apache.
-        for number in forwarded_signals().filter(|number| *number != libc::SIGWINCH || !io::stderr().is_terminal()) {
-            tokio::spawn(forward(signal(number.into())?, number));
-        }
+        INHERITANCE.get_or_init(Inheritance::read);
+        signals::listen()?;
         signal(SignalKind::child())
     };
     let exits = start().map_err(|error| {
@@ -104,29 +111,44 @@ pub fn supervise() -> Result<()> {
     Ok(())
 }
 
-/// Starts a keeper. The receiver gets its exit code once all its descendants have ended.
-pub(in crate::process) fn spawn(
-    keeper: &mut Command,
-    socket: &Arc<OwnedFd>,
-) -> io::Result<watch::Receiver<Option<u8>>> {
+/// Starts a keeper. Returns its socket, and a receiver that gets its exit code once all its descendants have ended.
+pub(in crate::process) fn spawn(program: &Program) -> io::Result<(Arc<OwnedFd>, watch::Receiver<Option<u8>>)> {
+    if let Some(refusal) = foreign::refusal() {
+        return Err(io::Error::other(refusal.detail()));
+    }
+    let (socket, input) = spawner::socket_pair()?;
+    program.send(socket.as_fd())?;
+    if let Some(inheritance) = INHERITANCE.get() {
+        Order::Inherit(*inheritance).send(socket.as_fd(), None)?;
+    }
+
     // The lock keeps the keeper from being reaped before it is listed.
     let mut keepers = KEEPERS.lock();
-    let (id, (exit, receiver)) = (Pid::from_child(&keeper.spawn()?), watch::channel(None));
+    let id = ensure_spawner(&mut SPAWNER.lock())?.spawn_keeper(socket.as_fd(), input)?;
+    let socket = Arc::new(socket);
+    let (exit, receiver) = watch::channel(None);
     keepers.push(Entry {
         id,
         start_ticks: Process::read(id).map_or(0, |keeper| keeper.start_ticks),
-        socket: Arc::downgrade(socket),
+        socket: Arc::downgrade(&socket),
         proof: None,
         status: None,
         exit,
     });
-    Ok(receiver)
+    Ok((socket, receiver))
+}
+
+fn ensure_spawner(spawner: &mut Option<Spawner>) -> io::Result<&Spawner> {
+    match spawner {
+        Some(running) => Ok(running),
+        None => Ok(spawner.insert(Spawner::start()?)),
+    }
 }
 
 /// Makes the exit proof wait for a keeper's descendants.
 pub(in crate::process) fn share_proof(socket: &Arc<OwnedFd>, file: &File) -> io::Result<()> {
     let mut keepers = KEEPERS.lock();
-    let taken = Vec::from_iter(keepers.iter().filter_map(|keeper| keeper.proof.as_ref()?.mark));
+    let taken = BTreeSet::from_iter(keepers.iter().filter_map(|keeper| keeper.proof.as_ref()?.mark));
     let Some(keeper) = keepers
         .iter_mut()
         .find(|keeper| keeper.runs_on(socket) && keeper.proof.is_none())
@@ -140,7 +162,7 @@ pub(in crate::process) fn share_proof(socket: &Arc<OwnedFd>, file: &File) -> io:
     // In a container, agent and keepers always die together, and the next agent relies on the proof.
     let marked = if *IS_CONTAINED { Ok(()) } else { share.set_mark(&taken) };
     Order::Hold { mark: share.mark }
-        .send(socket.as_fd(), Some(file))
+        .send(socket.as_fd(), Some(file.as_fd()))
         .and(marked)
 }
 
@@ -151,20 +173,31 @@ pub(in crate::process) fn wake(socket: &Arc<OwnedFd>) {
     }
 }
 
-async fn forward(mut signals: Signal, number: i32) {
-    while signals.recv().await.is_some() {
-        for socket in KEEPERS.lock().iter().filter_map(|keeper| keeper.socket.upgrade()) {
-            Order::Forward(number).send(socket.as_fd(), None).ok();
-        }
+pub(super) fn send_to_all(order: Order) {
+    for socket in KEEPERS.lock().iter().filter_map(|keeper| keeper.socket.upgrade()) {
+        order.send(socket.as_fd(), None).ok();
     }
+}
+
+pub(super) fn running_keepers() -> Vec<Pid> {
+    let keepers = KEEPERS.lock();
+    let running = keepers.iter().filter(|keeper| keeper.status.is_none());
+    running.map(|keeper| keeper.id).collect()
 }
 
 async fn reap_children(mut exits: Signal) {
     loop {
-        match report_exits() {
-            true => exits.recv().await,
-            false => timeout(CHECK_EVERY, exits.recv()).await.ok().flatten(),
-        };
+        let is_settled = report_exits();
+
+        // The running keepers need its search. The pause keeps a spawner that cannot start from using a whole core.
+        if SPAWNER.lock().is_none() && !KEEPERS.lock().is_empty() {
+            sleep(CHECK_EVERY).await;
+            ensure_spawner(&mut SPAWNER.lock()).ok();
+        } else if is_settled {
+            exits.recv().await;
+        } else {
+            timeout(CHECK_EVERY, exits.recv()).await.ok();
+        }
     }
 }
 
@@ -172,6 +205,7 @@ async fn reap_children(mut exits: Signal) {
 fn report_exits() -> bool {
     let mut keepers = KEEPERS.lock();
     reap(|id, status| {
+        SPAWNER.lock().take_if(|spawner| spawner.id == id);
         if let Some(keeper) = keepers
             .iter_mut()
             .find(|keeper| keeper.id == id && keeper.status.is_none())
@@ -198,14 +232,18 @@ fn kill_orphans(keepers: &[Entry], since_ticks: u64) -> bool {
     let (tree, Some(agent)) = (Tree::read(), Process::read(getpid())) else {
         return true;
     };
+    let spawner = SPAWNER.lock().as_ref().map(|spawner| spawner.id);
     // A job of the script that has become the agent is older, or shares the agent's group.
     let orphans = Vec::from_iter(tree.children(agent.id).iter().filter(|child| {
         let is_keeper = keepers
             .iter()
             .any(|keeper| keeper.id == child.id && keeper.status.is_none());
         let is_sentinel = child.command_line().contains("mesh\0sentinel\0--until-idle\0");
-        !is_keeper && !is_sentinel && child.group != agent.group && child.start_ticks >= since_ticks
+        let is_own = is_keeper || is_sentinel || Some(child.id) == spawner;
+        !is_own && child.group != agent.group && child.start_ticks >= since_ticks
     }));
-    orphans.iter().for_each(|orphan| send_signal(orphan.id, libc::SIGKILL));
+    for orphan in &orphans {
+        kill(orphan.id);
+    }
     !orphans.is_empty()
 }

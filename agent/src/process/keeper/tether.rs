@@ -4,14 +4,13 @@
 //! and a cgroup needs a survivor to kill it.
 
 use std::{
-    collections::{HashMap, HashSet},
+    collections::HashMap,
     env, fs, io,
-    sync::{Arc, Once},
+    os::fd::{AsFd as _, BorrowedFd},
+    sync::Once,
     thread,
-    time::{Duration, Instant},
 };
 
-use parking_lot::Mutex;
 use rustix::{
     io::Errno,
     process::{Pid, getpid, test_kill_process, test_kill_process_group},
@@ -19,33 +18,16 @@ use rustix::{
 
 use super::{
     kernel::{GroupCalls, KillOnClose},
-    procfs::{self, Process},
+    procfs::{self, Process, Tree},
 };
 
-/// The interval between searches for new descendants.
-const SCAN_EVERY: Duration = Duration::from_secs(1);
-/// Without the filter, a search also follows this soon after the start of any process.
-const POLL_EVERY: Duration = Duration::from_millis(100);
-
-#[derive(Default)]
-struct Groups(Mutex<HashMap<Pid, KillOnClose>>);
-
-/// Tethers all processes that the calling thread starts from now on.
-pub(super) fn start() -> io::Result<()> {
-    // The keeper leads a group, but no session: Linux would give each session a share of the CPU as large as the agent's.
-    std::mem::forget(KillOnClose::new(getpid())?);
-    let groups = Arc::new(Groups::default());
-    let mut pause = POLL_EVERY;
-    if let Ok(calls) = intercept() {
-        pause = SCAN_EVERY;
-        let groups = Arc::clone(&groups);
-        thread::Builder::new().spawn(move || groups.admit_all(&calls))?;
-    }
-    // The filter may be refused, and it misses the calls of 32-bit programs.
-    thread::Builder::new().spawn(move || groups.scan(pause)).map(drop)
+pub(super) struct Tethers {
+    groups: HashMap<Pid, KillOnClose>,
+    /// `None` if the filter was refused.
+    calls: Option<GroupCalls>,
 }
 
-/// Fails if keepers can tether a new group only at their next scan.
+/// Fails if keepers can tether a new group only after the next search.
 pub(super) fn probe() -> io::Result<()> {
     // The filter ends with its thread.
     let probe = thread::Builder::new().spawn(|| intercept().map(drop))?;
@@ -68,55 +50,64 @@ fn has_strangers(group: Pid) -> bool {
     procfs::ids().any(|id| is_member(id) && Process::read_descendant(id).is_none() && is_member(id))
 }
 
-impl Groups {
-    /// Tethers a descendant's group, and the group that it may found later.
-    fn add(&self, id: Pid) {
-        static WARNING: Once = Once::new();
-        let Some(process) = Process::read_descendant(id) else {
-            return;
-        };
-        let mut groups = self.0.lock();
-        for group in process.group.into_iter().chain([id]) {
-            // Replacing an entry would kill its group.
-            if groups.contains_key(&group) || group == getpid() || group != id && has_strangers(group) {
-                continue;
-            }
-            match KillOnClose::new(group) {
-                Ok(tether) => drop(groups.insert(group, tether)),
-                Err(error) if Errno::from_io_error(&error) == Some(Errno::SRCH) => {}
-                Err(error) => WARNING.call_once(|| {
-                    tracing::warn!(%error, %id, "a process can outlive its keeper: raise `ulimit -n`");
-                }),
-            }
+impl Tethers {
+    /// Tethers all processes that the calling thread starts from now on. The keeper must lead a group.
+    pub fn start() -> io::Result<Self> {
+        // The keeper leads no session: Linux would give each session a share of the CPU as large as the agent's.
+        std::mem::forget(KillOnClose::new(getpid())?);
+        Ok(Self {
+            groups: HashMap::new(),
+            calls: intercept().ok(),
+        })
+    }
+
+    /// Returns the descriptor that has input while a process waits for [`Tethers::admit_call`].
+    pub fn calls(&self) -> Option<BorrowedFd<'_>> {
+        self.calls.as_ref().map(|calls| calls.as_fd())
+    }
+
+    pub fn admit_call(&mut self) {
+        let Some(calls) = &self.calls else { return };
+        let result = calls.admit(|thread| add(&mut self.groups, procfs::process_of_thread(thread).unwrap_or(thread)));
+        if let Err(error) = result
+            && !matches!(error.kind(), io::ErrorKind::Interrupted | io::ErrorKind::NotFound)
+        {
+            tracing::error!(%error, "cannot admit new process groups");
+            self.calls = None;
         }
     }
 
-    fn admit_all(&self, calls: &GroupCalls) {
-        loop {
-            let result = calls.admit(|thread| self.add(procfs::process_of_thread(thread).unwrap_or(thread)));
-            if let Err(error) = result
-                && !matches!(error.kind(), io::ErrorKind::Interrupted | io::ErrorKind::NotFound)
-            {
-                return tracing::error!(%error, "cannot admit new process groups");
-            }
-        }
-    }
-
-    fn scan(&self, pause: Duration) {
+    /// Tethers the new descendants, and forgets the groups that have ended.
+    pub fn add_descendants(&mut self) {
         let is_unused =
             |id| test_kill_process(id) == Err(Errno::SRCH) && test_kill_process_group(id) == Err(Errno::SRCH);
-        let (mut known, mut latest, mut scanned_at) = (HashSet::new(), None, Instant::now());
-        loop {
-            thread::sleep(pause);
-            let before = std::mem::replace(&mut latest, procfs::latest_id());
-            if latest.is_some() && latest == before && scanned_at.elapsed() < SCAN_EVERY {
-                continue;
+        self.groups.retain(|group, _| !is_unused(*group));
+
+        for process in Tree::read_own().descendants(getpid()) {
+            if !self.groups.contains_key(&process.id) {
+                add(&mut self.groups, process.id);
             }
-            scanned_at = Instant::now();
-            self.0.lock().retain(|group, _| !is_unused(*group));
-            let found = HashSet::from_iter(procfs::ids());
-            found.difference(&known).for_each(|id| self.add(*id));
-            known = found;
+        }
+    }
+}
+
+/// Tethers a descendant's group, and the group that it may found later.
+fn add(groups: &mut HashMap<Pid, KillOnClose>, id: Pid) {
+    static WARNING: Once = Once::new();
+    let Some(process) = Process::read_descendant(id) else {
+        return;
+    };
+    for group in process.group.into_iter().chain([id]) {
+        // Replacing an entry would kill its group.
+        if groups.contains_key(&group) || group == getpid() || group != id && has_strangers(group) {
+            continue;
+        }
+        match KillOnClose::new(group) {
+            Ok(tether) => drop(groups.insert(group, tether)),
+            Err(error) if Errno::from_io_error(&error) == Some(Errno::SRCH) => {}
+            Err(error) => WARNING.call_once(|| {
+                tracing::warn!(%error, %id, "a process can outlive its keeper: raise `ulimit -n`");
+            }),
         }
     }
 }

@@ -19,8 +19,8 @@ fn slow_request_stalls_no_other_key_and_its_cancelled_move_cuts_no_stream() {
             .unwrap();
     }
     assert_eq!(
-        (world.verdict(), world.jobs.len(), world.jobs[0].is_cut),
-        (Some(Verdict::Cancelled), 13, false)
+        (world.result(), world.jobs.len(), world.jobs[0].is_cut),
+        (Some(DrainResult::Cancelled), 13, false)
     );
 }
 
@@ -38,15 +38,15 @@ fn overlapping_slow_requests_do_not_starve_a_move() {
             ])
             .unwrap();
     }
-    assert_eq!((world.verdict(), world.jobs.len()), (Some(Verdict::Finished), 2));
+    assert_eq!((world.result(), world.jobs.len()), (Some(DrainResult::Finished), 2));
 }
 
 #[test]
 fn handler_that_began_before_the_move_is_spared_for_the_time_of_its_kind() {
     for (kind, seconds) in [
-        (WorkKind::Expendable, 0),
+        (WorkKind::NamedStream, 0),
         (WorkKind::Stream, 10),
-        (WorkKind::Ambiguous, 18),
+        (WorkKind::PossibleStream, 18),
     ] {
         let mut world = World::new(0, None);
         world
@@ -91,9 +91,9 @@ fn request_that_a_stopping_peer_admits_gets_the_whole_stop_timeout() {
             Event::Wait(24_000),
         ])
         .unwrap();
-    assert_eq!(world.verdict(), None);
+    assert_eq!(world.result(), None);
     world.play(&[Event::Nested(1), Event::Wait(1_000)]).unwrap();
-    assert_eq!((world.verdict(), world.jobs.len()), (Some(Verdict::Overdue), 3));
+    assert_eq!((world.result(), world.jobs.len()), (Some(DrainResult::Overdue), 3));
 }
 
 #[test]
@@ -110,26 +110,26 @@ fn move_waits_for_the_last_message_of_a_stream_whose_client_has_left() {
             Event::Respond(0),
         ])
         .unwrap();
-    assert_eq!((world.verdict(), world.jobs.len()), (None, 2));
+    assert_eq!((world.result(), world.jobs.len()), (None, 2));
     world.apply(Event::Wait(1_000)).unwrap();
-    assert_eq!(world.verdict(), Some(Verdict::Finished));
+    assert_eq!(world.result(), Some(DrainResult::Finished));
 }
 
 #[test]
-fn expired_residues_are_removed() {
+fn expired_records_of_ended_work_are_removed() {
     let mut machine = World::new(1, None).machine;
     for key in 0..10_000 {
         let now = Duration::from_millis(10 * key);
         let (id, _) = machine.admit(now, Some(key), None, false, 0).unwrap();
         machine.finish(now, id, true);
-        assert!(machine.residues.len() < 300);
+        assert!(machine.ended.len() < 300);
     }
 }
 
 #[test]
 fn download_that_began_during_a_move_holds_other_requests_for_one_second() {
     use Event::*;
-    for download in [Transfer(0), Classify(0, WorkKind::Ambiguous)] {
+    for download in [Transfer(0), Classify(0, WorkKind::PossibleStream)] {
         let mut world = World::new(0, None);
         world
             .play(&[Request(0), Move, Request(0), Respond(0), download, Request(1)])
@@ -141,7 +141,7 @@ fn download_that_began_during_a_move_holds_other_requests_for_one_second() {
         world
             .play(&[Respond(0), download, Wait(2_000), Request(1), Respond(0)])
             .unwrap();
-        assert_eq!((world.verdict(), world.jobs.len()), (Some(Verdict::Finished), 3));
+        assert_eq!((world.result(), world.jobs.len()), (Some(DrainResult::Finished), 3));
     }
 }
 
@@ -160,7 +160,43 @@ fn request_that_its_client_cancels_during_a_move_holds_no_other() {
             Respond(0),
         ])
         .unwrap();
-    assert_eq!((world.verdict(), world.jobs.len()), (None, 3));
+    assert_eq!((world.result(), world.jobs.len()), (None, 3));
     world.apply(Wait(10_000)).unwrap();
-    assert_eq!(world.verdict(), Some(Verdict::Finished));
+    assert_eq!(world.result(), Some(DrainResult::Finished));
+}
+
+#[test]
+fn nested_requests_pass_only_while_an_earlier_request_runs_and_then_get_their_own_time() {
+    use Event::*;
+    let mut world = World::new(0, None);
+    world
+        .play(&[
+            Request(0),
+            Move,
+            Request(0),
+            Respond(0),
+            Wait(9_000),
+            Nested(1),
+            Respond(0),
+        ])
+        .unwrap();
+    assert_eq!(world.jobs.len(), 3);
+
+    world.play(&[Wait(9_000), Nested(1)]).unwrap();
+    assert_eq!((world.result(), world.jobs.len()), (None, 3));
+    world.apply(Respond(0)).unwrap();
+    assert_eq!(world.result(), Some(DrainResult::Finished));
+}
+
+#[test]
+fn stop_spares_a_possible_stream_for_as_long_as_a_move_does() {
+    use Event::*;
+    let mut world = World::new(0, None);
+    let lose = Lose { with_lease: false };
+    world
+        .play(&[Request(0), Classify(0, WorkKind::PossibleStream), lose, Wait(29_000)])
+        .unwrap();
+    assert!(!world.jobs[0].is_cut);
+    world.apply(Wait(1_000)).unwrap();
+    assert!(world.jobs[0].is_cut);
 }

@@ -1,0 +1,502 @@
+//! The order in which an agent starts its service, joins, and stops.
+
+use std::{
+    net::{SocketAddr, UdpSocket},
+    sync::Arc,
+    time::{Duration, SystemTime},
+};
+
+use api_client::{
+    Client, Error, Peer, Result,
+    peer::{self, Drain, Join, Member},
+};
+use proto::v1::RequestRules;
+use statemachine_rules::requests::Rules;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::{bind, linger, serve, set_up};
+use crate::{
+    admin::Admin,
+    custody::{Custody, Limits},
+    health::{Check, Sickness},
+    http::{
+        self,
+        listener::{Listener, Server},
+    },
+    log,
+    options::{AgentOptions, KEY_PLACEHOLDER, MARGIN},
+    process::{
+        departure::Departure,
+        duty::ServiceDuty,
+        keeper::{self, foreign},
+        launcher::Launcher,
+        per_key::PerKey,
+        per_shard::PerShard,
+        pool::{Pool, PoolDrain, stop_processes},
+        ports::Port,
+        service::Service,
+        upstream::{Ending, Upstreams},
+    },
+    routing::{Followed, Namespace, Relay, Role},
+    signals::Signals,
+};
+
+/// A command that is stopped after this long without having been healthy has failed to start. An orchestrator may lose
+/// patience before `--start-timeout`.
+const ABANDONED_START_MIN: Duration = Duration::from_secs(10);
+
+/// Runs `mesh agent` until it gets a signal or its service ends. Returns the service's exit code.
+///
+/// # Errors
+/// A flag is wrong, the service does not become healthy, or the peer cannot join or fails.
+pub async fn run_agent(client: Client, mut options: AgentOptions) -> Result<u8> {
+    let _log = log::start();
+    let mut signals = Signals::of_agent();
+    let admin = set_up(&options.routing, Some(&options.service), options.namespace())?;
+    let listener = options
+        .listen
+        .map(|address| bind(address, &options.routing))
+        .transpose()?;
+    let Some((namespace, followed)) = signals
+        .or(connect(&client, &options, listener.as_ref()))
+        .await
+        .transpose()?
+    else {
+        return Ok(0);
+    };
+    let _port = choose_port(&mut options)?;
+    let limits = Limits {
+        drain: options.routing.drain,
+        settle: options.settle,
+        exits_first: options.exits_first(),
+    };
+    let agent = Agent {
+        rules: followed.as_ref().map(|followed| followed.rules.for_join()),
+        custody: Custody::new(&namespace.name, namespace.is_exclusive, limits),
+        options: Arc::new(options),
+        client,
+        namespace,
+        admin,
+    };
+    let entrance = listener
+        .zip(followed)
+        .map(|(listener, followed)| agent.entrance(listener, followed));
+    let result = match entrance.transpose()? {
+        Some(entrance) if !agent.options.has_pool() => agent.run_service(entrance, &mut signals).await,
+        entrance => agent.run_pool(entrance, &mut signals).await,
+    };
+    agent.admin.reporter.flush().await;
+    result
+}
+
+/// Waits for the mesh, and checks the flags against the namespace. Only an agent that takes requests follows its rules.
+async fn connect(
+    client: &Client,
+    options: &AgentOptions,
+    listener: Option<&Listener>,
+) -> Result<(Namespace, Option<Followed>)> {
+    let own_rules = options.routing.own_rules()?;
+    let namespace = Namespace::connect(client, options.namespace()).await?;
+
+    let followed = check_and_follow(&namespace, options, own_rules).await;
+    if let Err(error) = &followed
+        && let Some(own) = listener.and_then(|listener| own_address(client, listener.address).ok())
+    {
+        report_failed_start(describe_peer(client, options, own), error.detail()).await;
+    }
+    Ok((namespace, followed?))
+}
+
+async fn check_and_follow(namespace: &Namespace, options: &AgentOptions, own_rules: Rules) -> Result<Option<Followed>> {
+    namespace.check_service(&options.service)?;
+    options.check(namespace.is_exclusive, namespace.is_elastic)?;
+    if options.listen.is_none() {
+        return Ok(None);
+    }
+
+    if namespace.has_overlap() && options.exits_first() {
+        tracing::warn!(
+            "the namespace's hand-off is `overlap`, so a move kills the service without SIGTERM: it must save before it responds"
+        );
+    }
+    if options.per_key && (namespace.has_overlap() || !namespace.is_exclusive) {
+        tracing::warn!(
+            "a key can have two processes at once, because its namespace has affinity ownership or the hand-off `overlap`"
+        );
+    }
+    if options.per_key && !options.has_placeholder(KEY_PLACEHOLDER) {
+        tracing::warn!(
+            "the command has no {{key}}: unless it reads MESH_KEY_NAME, the processes of all keys share their files"
+        );
+    }
+    namespace.follow(own_rules, Role::Peer).await.map(Some)
+}
+
+/// Keeps a service whose new processes fail from looking stopped on purpose.
+async fn report_failed_start(peer: Join, reason: &str) {
+    if let Err(error) = peer.report_failed_start_because(reason).await {
+        tracing::info!(%error, "cannot report the failed start");
+    }
+}
+
+/// Chooses the port of a service that has no `--upstream`. It is reserved until the result is dropped.
+fn choose_port(options: &mut AgentOptions) -> Result<Option<Port>> {
+    if options.has_pool() || options.upstream.is_some() {
+        return Ok(None);
+    }
+
+    let port = Port::reserve(&format!("{:?}", SystemTime::now())).map_err(|error| {
+        let detail = format!("cannot choose a port for the service: {error}");
+        Error::invalid(detail, "give the service a fixed port, and name it with --upstream")
+    })?;
+    tracing::info!(port = port.number, "chose a port for the service");
+    options.use_port(port.number);
+    Ok(Some(port))
+}
+
+struct Agent {
+    options: Arc<AgentOptions>,
+    client: Client,
+    /// The rules to join with; `None` without `--listen`.
+    rules: Option<RequestRules>,
+    namespace: Namespace,
+    custody: Arc<Custody>,
+    admin: Arc<Admin>,
+}
+
+/// The listener and the relay of an agent that has not joined yet.
+struct Entrance {
+    listener: Listener,
+    relay: Relay,
+}
+
+impl Agent {
+    fn entrance(&self, listener: Listener, followed: Followed) -> Result<Entrance> {
+        let peers = http::client::Client::new(&self.options.routing.tls)?;
+        let reporter = Arc::clone(&self.admin.reporter);
+        let relay = Relay::new(self.options.settings(), &self.namespace, followed, peers, reporter);
+        Ok(Entrance { listener, relay })
+    }
+
+    async fn run_service(&self, entrance: Entrance, signals: &mut Signals) -> Result<u8> {
+        let (routing, service) = (&self.options.routing, Service::new(&self.options, &self.custody));
+        let own = own_address(&self.client, entrance.listener.address)?;
+        let departure = Departure::new(&self.options, Arc::clone(&service), self.namespace.router.clone());
+        let began = Instant::now();
+        let member = match signals.or(self.start_service(&service, &departure, own)).await {
+            Some(Ok(member)) => member,
+            Some(Err(error)) => {
+                // No shard depends on this service, so the agent does not wait for a process that it cannot end.
+                tokio::select! {
+                    _ = service.stop() => {}
+                    () = sleep(MARGIN), if foreign::has_survivor() => {}
+                }
+                return Err(error);
+            }
+            None => {
+                let waited = began.elapsed();
+                if waited >= ABANDONED_START_MIN && service.for_key(None).is_none() {
+                    let reason = format!("it was stopped after {}s, before it was healthy", waited.as_secs());
+                    report_failed_start(self.describe_peer(own), &reason).await;
+                }
+                return Ok(service.stop().await);
+            }
+        };
+        let (relay, server) = self.accept(entrance, own, &member, service.clone());
+        let outcome = tokio::select! {
+            biased;
+            ending = service.ending() => Err(ending),
+            refusal = foreign::until_refused(|| service.for_key(None).is_none()) => {
+                self.admin.set_ready(false);
+                // The peer keeps its lease for as long as this takes.
+                service.stop().await;
+                Ok(Err(refusal))
+            }
+            handed_over = self.serve_and_hand_over(&member, &departure, Some(&server), signals) => Ok(handed_over),
+        };
+        self.admin.set_ready(false);
+
+        // Any signal can be an image's stop signal, as `SIGUSR1` is HAProxy's.
+        let outcome = match outcome {
+            Err(Ending::Exited(0)) if keeper::signals::has_forwarded_within(routing.drain) => {
+                tracing::info!("the service has exited cleanly after a signal: stopping");
+                service.stop().await;
+                Ok(self.hand_over(&member, &departure, Some(&server), signals).await)
+            }
+            outcome => outcome,
+        };
+        let result = match outcome {
+            Ok(Ok(())) => {
+                signals.or(linger(&server, &relay, routing)).await;
+                let code = service.stop().await;
+                member.abort().await;
+                return Ok(code);
+            }
+            Ok(Err(error)) => Err(error),
+            Err(Ending::Exited(code)) => {
+                tracing::error!(code, "the service has exited: giving its shards up");
+                relay.note_ending(format!("has exited with code {code}"));
+                member.mark_failed_because(&format!("its process has exited with code {code}"));
+                Ok(code)
+            }
+            Err(Ending::Sick(Sickness { why, responds })) => {
+                tracing::error!(why, "the service is unhealthy: handing its shards over, and killing it");
+                relay.note_ending("has failed its health checks".to_owned());
+                member.mark_failed_because(&format!("it has failed its health checks: {why}"));
+                if responds {
+                    timeout(routing.drain, member.stop()).await.ok();
+                }
+                Ok(1)
+            }
+        };
+        // Only the end of all its processes frees the shards.
+        service.kill().await;
+        member.abort().await;
+        signals.or(linger(&server, &relay, routing)).await;
+        result
+    }
+
+    /// Starts the service, and joins for it.
+    async fn start_service(&self, service: &Arc<Service>, departure: &Departure, own: SocketAddr) -> Result<Member> {
+        let duty = ServiceDuty::new(&self.options, Arc::clone(service))?;
+        let started = async {
+            service.start().await?;
+            foreign::check().await
+        };
+        if let Err(error) = started.await {
+            report_failed_start(self.describe_peer(own), error.detail()).await;
+            return Err(error);
+        }
+        let port = self.options.upstream.as_ref().and_then(|upstream| upstream.port_u16());
+        if let Some(port) = port.filter(|_| !own.ip().is_loopback()) {
+            let exposed = SocketAddr::new(own.ip(), port).to_string();
+            if Check::Tcp.run(&service.upstream.client, &exposed).await.is_ok() {
+                tracing::warn!(
+                    exposed,
+                    "clients can bypass the agent: make the service listen only on loopback"
+                );
+            }
+        }
+        let member = self
+            .join(own, Arc::new(duty), Arc::new(departure.clone()), service.clone())
+            .await?;
+        if let Some(proof) = member.exit_proof() {
+            service.share_proof(proof);
+        }
+        service.member.set(member.clone()).ok();
+        tokio::spawn(Arc::clone(service).replace_when_stale());
+        Ok(member)
+    }
+
+    async fn run_pool(&self, mut entrance: Option<Entrance>, signals: &mut Signals) -> Result<u8> {
+        let launcher = Launcher::new(&self.options, &self.custody);
+        let pool = self.new_pool(&launcher, entrance.as_mut());
+        let drain = Arc::new(PoolDrain {
+            launcher: Arc::clone(&launcher),
+            pool: Arc::clone(&pool),
+        });
+
+        let (address, _port) = match &entrance {
+            Some(entrance) => (entrance.listener.address, None),
+            None => self
+                .reserve_endpoint()
+                .map(|port| (([0, 0, 0, 0], port.number).into(), Some(port)))?,
+        };
+        let own = own_address(&self.client, address)?;
+        let join = self.join(own, pool.clone(), drain.clone(), pool.clone());
+        let Some(member) = signals.or(join).await.transpose()? else {
+            return Ok(0);
+        };
+        launcher.member.set(member.clone()).ok();
+        let routed = entrance.map(|entrance| self.accept(entrance, own, &member, pool.clone()));
+        let server = routed.as_ref().map(|(_, server)| server);
+        let result = tokio::select! {
+            refusal = foreign::until_refused(|| false) => {
+                self.admin.set_ready(false);
+                // The peer keeps its lease until all processes have ended, however long that takes.
+                let _gate = drain.before_leave().await;
+                member.abort().await;
+                Err(refusal)
+            }
+            handed_over = self.serve_and_hand_over(&member, &*drain, server, signals) => handed_over,
+        };
+        stop_processes(pool.processes(None), Duration::ZERO).await;
+        if let Some((relay, server)) = routed {
+            signals.or(linger(&server, &relay, &self.options.routing)).await;
+        }
+        result.map(|()| launcher.exit_code())
+    }
+
+    fn new_pool(&self, launcher: &Arc<Launcher>, entrance: Option<&mut Entrance>) -> Arc<dyn Pool> {
+        match entrance {
+            Some(Entrance { relay, .. }) if self.options.per_key => {
+                relay.keys.insert(PerKey::new(launcher, &self.admin.reporter)).clone()
+            }
+            Some(_) | None => PerShard::new(launcher),
+        }
+    }
+
+    /// Returns a port for a peer without requests, whose name derives from it. Under `--restart-wait`, a successor gets it again.
+    fn reserve_endpoint(&self) -> Result<Port> {
+        let seed = match self.options.restart_wait.is_zero() {
+            true => format!("{:?}", SystemTime::now()),
+            false => self.namespace.name.clone(),
+        };
+        Port::reserve(&seed).map_err(|error| Error::invalid(format!("cannot choose an endpoint: {error}"), ""))
+    }
+
+    fn accept(
+        &self,
+        Entrance { listener, relay }: Entrance,
+        own: SocketAddr,
+        member: &Member,
+        upstreams: Arc<dyn Upstreams>,
+    ) -> (Arc<Relay>, Server) {
+        let relay = Arc::new(relay.with_peer(member.clone(), endpoint(&self.options, own), Arc::clone(&self.custody)));
+        self.admin.relay.set(Arc::clone(&relay)).ok();
+        let server = serve(listener, &relay, Some(upstreams));
+        (relay, server)
+    }
+
+    /// Serves until a signal comes or the peer fails. A second signal ends the hand-over.
+    async fn serve_and_hand_over(
+        &self,
+        member: &Member,
+        drain: &dyn Drain,
+        server: Option<&Server>,
+        signals: &mut Signals,
+    ) -> Result<()> {
+        let serve = async {
+            // A deploy stops the next instance once this one is ready, and its shards should come here.
+            member.placeable().await;
+            self.admin.set_ready(true);
+            member.wait().await
+        };
+        let failed = signals.or(serve).await;
+        self.admin.set_ready(false);
+        if let Some(result) = failed {
+            return result;
+        }
+        self.hand_over(member, drain, server, signals).await
+    }
+
+    /// Gives the peer's shards to others, unless a further signal comes.
+    async fn hand_over(
+        &self,
+        member: &Member,
+        drain: &dyn Drain,
+        server: Option<&Server>,
+        signals: &mut Signals,
+    ) -> Result<()> {
+        tracing::info!("handing the shards over");
+        server.inspect(|server| server.dismiss_http2());
+
+        let stop = async {
+            // An overlapping move waits for no save, so the mesh learns of this stop only after the processes have exited.
+            let mut _gate = None;
+            if self.namespace.has_overlap() && self.options.exits_first() {
+                drain.on_hand_over(Instant::now() + self.options.routing.stop_timeout());
+                _gate = Some(drain.before_leave().await);
+            }
+            member.stop().await
+        };
+        signals.or(stop).await.unwrap_or(Ok(()))
+    }
+
+    fn describe_peer(&self, own: SocketAddr) -> Join {
+        let join = describe_peer(&self.client, &self.options, own);
+        match &self.rules {
+            Some(rules) => join.request_rules(self.options.namespace(), rules.clone()),
+            None => join,
+        }
+    }
+
+    async fn join(
+        &self,
+        own: SocketAddr,
+        duty: Arc<dyn peer::Listener>,
+        drain: Arc<dyn Drain>,
+        upstreams: Arc<dyn Upstreams>,
+    ) -> Result<Member> {
+        let join = self.describe_peer(own).reports(move || peer::Report {
+            telemetry: upstreams.telemetry(),
+            ..peer::Report::default()
+        });
+        let member = join.listener(duty).drain(drain).await?;
+        self.admin
+            .reporter
+            .on_join(member.id(), member.serving(), Arc::clone(&self.custody));
+        tracing::info!(peer = member.id(), service = self.options.service, "joined");
+        tokio::spawn(log_first_lease(member.serving(), self.options.lease));
+        Ok(member)
+    }
+}
+
+fn endpoint(options: &AgentOptions, own: SocketAddr) -> String {
+    options.advertise.clone().unwrap_or(own.to_string())
+}
+
+/// Describes the peer, apart from its request rules.
+fn describe_peer(client: &Client, options: &AgentOptions, own: SocketAddr) -> Join {
+    let restart = 3 * options.routing.drain + options.settle + options.health.start_timeout;
+    let mut join = Peer::join(&options.service, endpoint(options, own))
+        .client(client.clone())
+        .zone(options.zone.clone().unwrap_or_default())
+        .restart_wait(options.restart_wait)
+        .stop_within(options.routing.stop_timeout())
+        .callback_timeout(restart + options.hook_timeout + MARGIN);
+    if !options.takes_all_namespaces() {
+        join = join.only_namespace(options.namespace());
+    }
+    if let Some(lease) = options.lease {
+        join = join.lease(lease);
+    }
+    if let Some(weight) = options.weight {
+        join = join.weight(weight);
+    }
+    if let Some(folder) = &options.state_dir {
+        join = join.run_dir(folder);
+    }
+    join
+}
+
+/// The mesh may grant less than was asked for. An operator should learn that before an outage.
+async fn log_first_lease(serving: peer::Serving, asked: Option<Duration>) {
+    while serving.lease() == peer::Lease::Pending {
+        sleep(Duration::from_millis(100)).await;
+    }
+    let peer::Lease::Held { left } = serving.lease() else {
+        return;
+    };
+    let lease_s = left.as_secs() + 1;
+    if asked > Some(left + MARGIN) {
+        tracing::warn!(
+            lease_s,
+            "the mesh grants less than --lease: the namespace's lease is the limit; raise it with `mesh namespaces policy --lease`"
+        );
+    } else {
+        tracing::info!(lease_s, "lease granted");
+    }
+}
+
+/// Returns a listener's address. If that is a wildcard, it takes this machine's address on the way to the mesh.
+fn own_address(client: &Client, listener: SocketAddr) -> Result<SocketAddr> {
+    if !listener.ip().is_unspecified() {
+        return Ok(listener);
+    }
+    // Connecting a UDP socket sends nothing.
+    let toward = |node: &api_client::Endpoint| {
+        let socket = UdpSocket::bind((listener.ip(), 0)).ok()?;
+        socket
+            .connect((node.host().trim_matches(['[', ']']), node.port()))
+            .ok()?;
+        Some(SocketAddr::new(
+            socket.local_addr().ok()?.ip().to_canonical(),
+            listener.port(),
+        ))
+    };
+    client.endpoints().iter().find_map(toward).ok_or_else(|| {
+        let hint = "give --listen an address of this machine instead of a wildcard";
+        Error::invalid("cannot find this machine's address", hint)
+    })
+}

@@ -1,0 +1,219 @@
+//! The [pool](super::pool) with one process for each key that has had a request lately. ADR 0045 has the reasons.
+//!
+//! The mesh never learns of a key, so ownership stays with the shard. Two rules give a key at most one process:
+//!
+//! 1. A process starts only while this peer can claim its key, and only if the [`table`] has no process for that key.
+//! 2. A process leaves the table only after its exit. A shard's stop begins when its keys can no longer be claimed,
+//!    and waits for all their processes in the table.
+
+mod key_process;
+mod name;
+mod setbacks;
+mod table;
+mod visit;
+
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use api_client::{
+    peer::{Claim, Listener, Owner, Resizing, Shard, StopReason},
+    shards::Token,
+};
+use futures::{
+    FutureExt as _,
+    future::{BoxFuture, ready},
+};
+use parking_lot::Mutex;
+use statemachine_rules::{AWAKE_KEYS, FAILED_KEYS};
+use tokio::{
+    runtime::Handle,
+    sync::Semaphore,
+    time::{Instant, sleep},
+};
+
+pub(crate) use self::visit::{KeyRefusal, Visit, Waiter, Wake};
+use self::{
+    key_process::KeyProcess,
+    table::{Entry, Table},
+};
+use super::{
+    launcher::Launcher,
+    pool::{Pool, Stopper, stop_processes},
+    unsaved::UnsavedKeys,
+    upstream::{Upstream, Upstreams},
+};
+use crate::{
+    report::Reporter,
+    telemetry::{self, Figures},
+};
+
+/// Maximum number of requests that wait for processes to start. They do not count as requests that wait for an owner.
+const WAITERS_MAX: usize = 10_000;
+/// One key that starts slowly must not take all those places.
+const WAITERS_OF_KEY_MAX: usize = 2_000;
+/// As many keys as `--max-keys` may wait for their turn to start, because a move can bring that many at once, or else this many.
+const QUEUE_LENGTH_MIN: usize = 100;
+
+pub(crate) struct PerKey(Arc<Keys>);
+
+/// The parts that requests and processes share.
+struct Keys {
+    launcher: Arc<Launcher>,
+    table: Mutex<Table>,
+    /// Each process that exists has one of these `--max-keys` permits.
+    room: Semaphore,
+    waiters: AtomicUsize,
+    unsaved: UnsavedKeys,
+    reporter: Arc<Reporter>,
+    /// The agent's main runtime. The one for requests must not wait for a keeper.
+    runtime: Handle,
+}
+
+impl PerKey {
+    pub fn new(launcher: &Arc<Launcher>, reporter: &Arc<Reporter>) -> Arc<Self> {
+        let keys = Arc::new(Keys {
+            launcher: Arc::clone(launcher),
+            table: Mutex::new(Table::new(launcher.options.routing.drain)),
+            room: Semaphore::new(launcher.options.max_keys.into()),
+            waiters: AtomicUsize::new(0),
+            unsaved: UnsavedKeys::default(),
+            reporter: Arc::clone(reporter),
+            runtime: Handle::current(),
+        });
+        tokio::spawn(Arc::clone(&keys).stop_idle_processes());
+        Arc::new(Self(keys))
+    }
+
+    /// Finds the process for a request that this peer has admitted, and starts it if the key is asleep.
+    pub fn wake(&self, key: &[u8], hash: u64) -> Result<Wake, KeyRefusal> {
+        self.0.wake(key, hash)
+    }
+
+    /// Returns a table for operators, with each key that has a process or has failed lately.
+    pub fn describe(&self) -> String {
+        self.0.table.lock().describe(Instant::now())
+    }
+}
+
+impl Keys {
+    async fn stop_idle_processes(self: Arc<Self>) {
+        let options = &self.launcher.options;
+        let idle = options.idle.max(options.settle);
+        loop {
+            let pause = {
+                let mut table = self.table.lock();
+                let now = Instant::now();
+                while table.stop_longest_idle(now, idle) {}
+                idle - table.longest_idle(now).unwrap_or(Duration::ZERO)
+            };
+            sleep(pause).await;
+        }
+    }
+
+    /// Adds a sleeping key to the table, and begins its start. Returns `None` if the key can no longer be claimed.
+    fn start(self: &Arc<Self>, table: &mut Table, key: &[u8], hash: u64) -> Result<Option<table::Id>, KeyRefusal> {
+        let name = name::escape(key).ok_or(KeyRefusal::TooLong(name::BYTES_MAX))?;
+        let now = Instant::now();
+        table.setbacks.check(&name, now)?;
+        let max_keys = usize::from(self.launcher.options.max_keys);
+        if table.count_busy() >= max_keys {
+            return Err(KeyRefusal::NoRoom);
+        }
+        if table.count_queued() >= max_keys.max(QUEUE_LENGTH_MIN) {
+            return Err(KeyRefusal::TooManyWaiters);
+        }
+
+        // The table is locked, so a stop that follows this claim finds the new entry.
+        let member = self.launcher.member.get();
+        let claim = member.and_then(|member| member.claim_in(&self.launcher.custody.namespace, key));
+        let Some((member, claim)) = member.zip(claim) else {
+            return Ok(None);
+        };
+        let (stopper, orders) = Stopper::new(claim.token);
+        let id = table.insert(hash, Entry::new(key, name.clone(), stopper, now));
+
+        let process = KeyProcess::new(self, member, id, key, name, claim);
+        self.runtime.spawn(process.run(orders));
+        Ok(Some(id))
+    }
+
+    fn wake(self: &Arc<Self>, key: &[u8], hash: u64) -> Result<Wake, KeyRefusal> {
+        let mut table = self.table.lock();
+        let id = match table.find(hash, key) {
+            Some(id) => Some(id),
+            None => self.start(&mut table, key, hash)?,
+        };
+        let Some(id) = id else {
+            return Ok(Wake::Later(Box::pin(ready(None))));
+        };
+
+        let changed = match table.visit(id) {
+            Ok(server) => return Ok(Wake::Now(Visit::new(self, id, server))),
+            Err(changed) => changed,
+        };
+        let has_room =
+            table.count_visits(id) <= WAITERS_OF_KEY_MAX && self.waiters.load(Ordering::Relaxed) < WAITERS_MAX;
+        drop(table);
+
+        let waiter = Waiter::new(self, id);
+        if !has_room {
+            return Err(KeyRefusal::TooManyWaiters);
+        }
+        Ok(Wake::Later(Box::pin(waiter.after(changed).map(Some))))
+    }
+}
+
+impl Pool for PerKey {
+    fn processes(&self, shard: Option<&Shard>) -> Vec<Stopper> {
+        let hashes = match shard {
+            Some(shard) if self.0.launcher.custody.keys_of(shard).is_none() => return Vec::new(),
+            Some(shard) => shard.range.first..=shard.range.last,
+            None => 0..=u64::MAX,
+        };
+        self.0.table.lock().stoppers(hashes)
+    }
+
+    fn starts_on_demand(&self) -> bool {
+        true
+    }
+}
+
+impl Upstreams for PerKey {
+    /// A request reaches a key's process only through its [`Visit`].
+    fn for_key(&self, _: Option<(&Claim, u64)>) -> Option<Arc<Upstream>> {
+        None
+    }
+
+    fn telemetry(&self) -> Figures {
+        let mut table = self.0.table.lock();
+        let mut figures = telemetry::sum(table.servers().map(|server| &server.upstream.telemetry));
+        let awake = self.0.reporter.metrics.awake_keys.get().unsigned_abs();
+        figures.insert(AWAKE_KEYS.to_owned(), awake);
+        figures.insert(FAILED_KEYS.to_owned(), table.setbacks.count_failures(Instant::now()));
+        figures
+    }
+}
+
+impl Listener for PerKey {
+    fn prepare(&self, shard: &Shard, _: Option<&Owner>) -> BoxFuture<'static, Result<(), String>> {
+        ready(self.0.launcher.options.check_shard(shard)).boxed()
+    }
+
+    fn start(&self, shard: &Shard, _: Token) -> Result<(), String> {
+        self.0.launcher.options.check_shard(shard)
+    }
+
+    fn stop(&self, shard: &Shard, _: Token, _: StopReason) -> BoxFuture<'static, ()> {
+        stop_processes(self.processes(Some(shard)), self.0.launcher.options.routing.drain).boxed()
+    }
+
+    /// The keys of a split or merge keep their owner, and so their processes.
+    fn resizing(&self) -> Resizing {
+        Resizing::Swap
+    }
+}

@@ -1,0 +1,110 @@
+//! The header `Mesh-Proof`, by which a receiver tells a peer's request from a client's imitation.
+//!
+//! All agents and proxies of a namespace get one key from the mesh. A proof is the HMAC of its receiver's id, so a process
+//! that gets a request by mistake learns nothing that another peer would accept.
+
+use std::{collections::BTreeMap, fmt::Write as _, time::Duration};
+
+use api_client::{Client, Result};
+use aws_lc_rs::{constant_time::verify_slices_are_equal, hmac};
+use http::HeaderValue;
+use parking_lot::Mutex;
+use proto::v1::GetForwardingKeyRequest;
+
+/// The pause while the mesh has no key to give, which ends with its upgrade.
+const ASK_EVERY: Duration = Duration::from_secs(30);
+/// The key changes only if the namespace is created again, or if the mesh loses the history in which it was made.
+const REFRESH_EVERY: Duration = Duration::from_secs(300);
+const KEPT_MAX: usize = 16_384;
+
+#[derive(Default)]
+pub(super) struct Proofs(Mutex<Option<Signer>>);
+
+struct Signer {
+    key: hmac::Key,
+    /// The proofs by receiver, so that no request computes one.
+    kept: BTreeMap<String, HeaderValue>,
+}
+
+impl Signer {
+    fn proof_for(&mut self, peer: &str) -> Option<&HeaderValue> {
+        if !self.kept.contains_key(peer) {
+            let mut hex = String::new();
+            for byte in hmac::sign(&self.key, peer.as_bytes()).as_ref() {
+                write!(hex, "{byte:02x}").ok()?;
+            }
+            let mut proof = HeaderValue::try_from(hex).ok()?;
+            proof.set_sensitive(true);
+
+            if self.kept.len() >= KEPT_MAX {
+                self.kept.clear();
+            }
+            self.kept.insert(peer.to_owned(), proof);
+        }
+        self.kept.get(peer)
+    }
+}
+
+impl Proofs {
+    /// Asks the mesh for the key. A mesh that is too old to have one is no error.
+    pub async fn fetch_key(&self, client: &Client, namespace: &str) -> Result<()> {
+        let request = GetForwardingKeyRequest { id: namespace.into() };
+        match client.get_forwarding_key(request).await {
+            Ok(response) => self.set_key(&response.message.key),
+            Err(error) if matches!(error.code(), "unimplemented" | "not_found" | "feature_level_too_low") => {}
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    fn set_key(&self, key: &[u8]) {
+        *self.0.lock() = Some(Signer {
+            key: hmac::Key::new(hmac::HMAC_SHA256, key),
+            kept: BTreeMap::new(),
+        });
+    }
+
+    pub fn time_to_next_fetch(&self) -> Duration {
+        if self.0.lock().is_some() {
+            REFRESH_EVERY
+        } else {
+            ASK_EVERY
+        }
+    }
+
+    /// Returns the proof for a request to a peer; `None` without a key.
+    pub fn proof_for(&self, peer: &str) -> Option<HeaderValue> {
+        self.0.lock().as_mut()?.proof_for(peer).cloned()
+    }
+
+    /// Returns true if a request to this peer comes from another one. Without a key, no peer can prove that, so all are believed.
+    pub fn accepts(&self, own_id: &str, given: Option<&HeaderValue>) -> bool {
+        let mut signer = self.0.lock();
+        let Some(signer) = signer.as_mut() else { return true };
+        let pair = signer.proof_for(own_id).zip(given);
+        pair.is_some_and(|(expected, given)| verify_slices_are_equal(expected.as_bytes(), given.as_bytes()).is_ok())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn proof_is_the_hmac_of_its_receiver_and_fits_no_other() {
+        let proofs = Proofs::default();
+        assert!(proofs.accepts("a", None));
+
+        // Test case 2 of RFC 4231.
+        proofs.set_key(b"Jefe");
+        let receiver = "what do ya want for nothing?";
+        let proof = proofs.proof_for(receiver).unwrap();
+        assert_eq!(
+            proof,
+            "5bdcc146bf60754e6a042426089575c75a003f089d2739839dec58b964ec3843"
+        );
+        assert!(proofs.accepts(receiver, Some(&proof)));
+        assert!(!proofs.accepts(receiver, None));
+        assert!(!proofs.accepts("a", Some(&proof)));
+    }
+}
