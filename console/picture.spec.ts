@@ -44,7 +44,7 @@ async function startAgent(peer: string): Promise<string> {
     MESH_PEER_NAME: peer,
     MESH_RUN_DIR: join(dirname(context), "run"),
   };
-  const flags = `--service ${SERVICE} --listen ${address} --key path:2 --cache restart --reads GET:/previews`;
+  const flags = `--service ${SERVICE} --listen ${address} --key path:2 --cache none --reads GET:/previews`;
   const command = ["python3", "../samples/visits/server.py", "{port}"];
 
   agents.push(spawn(join(BIN, "mesh"), ["agent", ...flags.split(" "), "--", ...command], { env, stdio: "inherit" }));

@@ -18,6 +18,7 @@ mod leader;
 mod login;
 mod logout;
 mod manifest;
+mod manual;
 mod members;
 mod namespaces;
 mod operations;
@@ -33,6 +34,8 @@ mod upgrade;
 pub mod version;
 mod watch;
 mod why;
+
+use std::path::PathBuf;
 
 use clap::Subcommand;
 
@@ -98,6 +101,8 @@ pub enum Command {
     Services(services::Verb),
     /// Show a key's owners and outages, with their causes
     Why(why::Args),
+    /// Print the manual's section for a finding, a cause or an alert
+    Manual(manual::Args),
     /// Finalize an upgrade after every node runs the new release
     #[command(subcommand)]
     Upgrade(upgrade::Verb),
@@ -143,6 +148,17 @@ impl Command {
     pub fn is_daemon(&self) -> bool {
         matches!(self, Self::Agent(_) | Self::Proxy(_) | Self::Keeper { .. })
     }
+
+    /// Returns the key file of the client certificate. `global` is the first value of `--key`, whatever its meaning.
+    pub fn client_key(&self, global: Option<PathBuf>) -> Option<PathBuf> {
+        if let Self::Namespaces(verb) = self
+            && let Some(requests) = verb.request_args()
+        {
+            return requests.client_key();
+        }
+        // For a daemon, the flag names only the place of a request's key.
+        if self.is_daemon() { None } else { global }
+    }
 }
 
 /// Runs a command that [is a daemon](Command::is_daemon), and returns its exit code.
@@ -153,7 +169,11 @@ pub async fn run_daemon(app: &App<'_>, command: Command) -> Result<u8, Failure> 
             agent::run_agent(app.client()?, *options).await?
         }
         Command::Proxy(options) => agent::run_proxy(app.client()?, *options).await?,
-        Command::Keeper { command } => agent::run_keeper(&command).await?,
+        // `ps` shows this command for each keeper, which is a copy of the spawner.
+        Command::Keeper { .. } => {
+            let hint = "give the command to `mesh agent`";
+            return Err(api_client::Error::invalid("cannot run a keeper without its agent", hint).into());
+        }
         _ => 0,
     })
 }
@@ -182,6 +202,7 @@ pub async fn run(app: &mut App<'_>, command: Command, tree: fn() -> clap::Comman
         Command::Status(args) => status::run(app, args).await,
         Command::Services(verb) => services::run(app, verb).await,
         Command::Why(args) => why::run(app, args).await,
+        Command::Manual(args) => manual::run(app, &args),
         Command::Upgrade(verb) => upgrade::run(app, verb).await,
         Command::Backup(verb) => backup::run(app, verb).await,
         Command::Login(args) => login::run(app, args).await,

@@ -9,7 +9,9 @@ pub const COMMAND_GROUPS: [(&str, &[&str]); 7] = [
     ("Run a service", &["agent", "proxy", "sentinel"]),
     (
         "Inspect and troubleshoot",
-        &["status", "services", "why", "watch", "alarms", "debug", "support"],
+        &[
+            "status", "services", "why", "manual", "watch", "alarms", "debug", "support",
+        ],
     ),
     (
         "Manage peers and shards",

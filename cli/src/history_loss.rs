@@ -42,15 +42,16 @@ pub async fn confirm(
         Err(error) if error.is_remote() && !error.retryable() => return Ok(()),
         Err(error) => return Err(error.into()),
     };
-    let Some(loss) = &config.history_loss else {
-        return Ok(());
-    };
-    let question = format!(
-        "{} permanently deletes {}. Continue?",
-        describe_retention(&config),
-        describe(loss)
-    );
-    prompt::confirm(app, false, &question).await
+    match warning(&config) {
+        Some(warning) => prompt::confirm(app, false, &format!("{warning}. Continue?")).await,
+        None => Ok(()),
+    }
+}
+
+/// Names the retention and the history that it deletes, if the response to a change of settings has a loss.
+pub fn warning(config: &Config) -> Option<String> {
+    let loss = describe(config.history_loss.as_ref()?);
+    Some(format!("{} permanently deletes {loss}", describe_retention(config)))
 }
 
 /// Lists the history retention settings with their units, which exposes a number given in the wrong unit.

@@ -77,6 +77,14 @@ const INTERRUPTED: u8 = 130;
 
 /// Runs `mesh` with the process's arguments, environment and streams. Returns the exit code.
 pub fn main() -> u8 {
+    // Each keeper is a copy of this process, so it must have no runtime and no parser.
+    if std::env::args_os()
+        .nth(1)
+        .is_some_and(|word| word == agent::SPAWNER_ARGUMENT)
+    {
+        return agent::run_spawner();
+    }
+
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {
@@ -145,8 +153,7 @@ async fn execute(cli: Cli, environment: Environment, streams: &mut Streams, trac
     let json = format.value.is_json();
     let consistency = cli.global.consistency;
     let mut flags = cli.global.flags();
-    // A daemon has a flag `--key` of its own.
-    flags.key.take_if(|_| cli.command.is_daemon());
+    flags.key = cli.command.client_key(flags.key);
     let mut app = app::App::new(streams, format, flags, environment);
     app.traceparent = traceparent;
     app.consistency = consistency;

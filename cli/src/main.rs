@@ -3,5 +3,6 @@
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
+    api_manual::install(api_manual::pages!("../../docs/"));
     ExitCode::from(meshkit_cli::main())
 }

@@ -44,7 +44,7 @@ fn explain(mesh: &Command, matches: &ArgMatches, required: &[String]) -> Option<
     let (name, given) = matches.subcommand()?;
     let mut needed = match name {
         "agent" => needed_by_agent(given),
-        "proxy" => vec!["key"],
+        "proxy" => Vec::new(),
         _ => return None,
     };
     needed.retain(|id| !has(given, id));
@@ -53,8 +53,12 @@ fn explain(mesh: &Command, matches: &ArgMatches, required: &[String]) -> Option<
     }
 
     // Only the mesh knows whether the namespace is exclusive, so a missing `--cache` alone is the agent's to report.
-    if name == "agent" && !has(given, "per_shard") && !has(given, "cache") {
+    // That holds for `--key` too, which the namespace may declare.
+    if name == "agent" && has_one_service(given) && !has(given, "cache") {
         needed.push("cache");
+    }
+    if !has(given, "key") && (name == "proxy" || takes_requests(given)) {
+        needed.push("key");
     }
 
     let mut message = format!("cannot start the {name}, because these are missing:\n");
@@ -75,23 +79,26 @@ fn explain(mesh: &Command, matches: &ArgMatches, required: &[String]) -> Option<
 
 /// Returns the ids of the flags that an agent needs because of its other arguments.
 fn needed_by_agent(given: &ArgMatches) -> Vec<&'static str> {
-    let has_one_service = !has(given, "per_shard");
-    let takes_requests = has_one_service || has(given, "listen");
     let mut words = given.get_many::<String>("command").into_iter().flatten();
     let has_port = words.any(|word| word.contains(agent::PORT_PLACEHOLDER));
 
     let mut needed = Vec::new();
-    if takes_requests {
-        needed.push("key");
-    }
-    if has_one_service && !has_port {
+    if has_one_service(given) && !has_port {
         needed.push("upstream");
     }
     // Agents that serve TLS must also use it between them.
-    if takes_requests && (has(given, "tls_cert") || has(given, "tls_ca")) {
+    if takes_requests(given) && (has(given, "tls_cert") || has(given, "tls_ca")) {
         needed.extend(["tls_cert", "tls_key", "tls_ca"]);
     }
     needed
+}
+
+fn has_one_service(agent: &ArgMatches) -> bool {
+    !has(agent, "per_shard") && !has(agent, "per_key")
+}
+
+fn takes_requests(agent: &ArgMatches) -> bool {
+    !has(agent, "per_shard") || has(agent, "listen")
 }
 
 fn has(given: &ArgMatches, id: &str) -> bool {

@@ -6,6 +6,8 @@ use clap::{Arg, Command};
 
 /// A noun whose first verb is one of these runs that verb if none is given. All of them only read.
 const OVERVIEW_VERBS: [&str; 3] = ["list", "show", "status"];
+/// The verbs whose `--key` names both request rules and the key of the client certificate.
+const KEY_VERBS: [&str; 2] = ["create", "policy"];
 
 /// Adds the shorthands to the command tree, and thereby to the help and the completions.
 pub fn declare(mut command: Command) -> Command {
@@ -37,12 +39,16 @@ pub fn expand(mesh: &Command, mut arguments: Vec<OsString>) -> Vec<OsString> {
     let mut after_command = 1;
     let mut at = 1;
     let mut early_namespace = Vec::new();
+    let mut key_flags = Vec::new();
     while let Some(word) = arguments.get(at).and_then(|word| word.to_str()) {
         if let Some(inner) = command.find_subcommand(word) {
             command = inner;
             at += 1;
             after_command = at;
         } else if let Some(length) = flag_length(mesh, word) {
+            if word == "--key" || word.starts_with("--key=") {
+                key_flags.extend(at..at + length);
+            }
             at += length;
         } else if command.has_subcommands() && is_namespace_flag(word) && at + 1 < arguments.len() {
             early_namespace.extend(arguments.drain(at..at + 2));
@@ -55,6 +61,13 @@ pub fn expand(mesh: &Command, mut arguments: Vec<OsString>) -> Vec<OsString> {
     let lacks_verb = next.is_none_or(|word| word.starts_with('-') && word != "-h" && word != "--help");
     let mut words = arguments.split_off(after_command.min(arguments.len()));
     words.splice(..0, early_namespace);
+
+    // These commands have a `--key` of their own, whose values clap would let replace an earlier one.
+    if KEY_VERBS.contains(&command.get_name()) {
+        for position in key_flags.into_iter().rev().filter(|position| *position < after_command) {
+            words.insert(0, arguments.remove(position));
+        }
+    }
 
     if lacks_verb && let Some(verb) = overview_verb(command) {
         arguments.push(verb.into());

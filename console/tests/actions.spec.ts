@@ -186,6 +186,6 @@ test("a peer that falls silent appears in the overview, the search and the map",
   mesh().silence("mute-1");
   await expect(section(page, "Shard map")).toContainText("owner silent, 2 shards, 2 uncertain");
   await page.getByRole("link", { name: "Overview" }).click();
-  await section(page, "Needs attention").getByRole("link", { name: "1 suspect peer" }).click();
+  await section(page, "Needs attention").getByRole("link", { name: "1 peer has missed its heartbeats" }).click();
   await expect(page.locator("tbody tr")).toHaveText([/mute-1/]);
 });

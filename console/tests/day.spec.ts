@@ -37,7 +37,7 @@ test("a drain is requested, approved and followed, and the operator continues at
   await test.step("find the peer, and request its drain", async () => {
     await page.getByRole("searchbox").fill("0002");
     await page.keyboard.press("Enter");
-    await expect(page.locator("tbody tr")).toHaveCount(1);
+    await expect(section(page, "Peers").locator("tbody tr")).toHaveCount(1);
     await page.getByRole("link", { name: "peer-0002" }).click();
     const dialog = await openAction(page, "Drain", { Reason: "kernel update", Ticket: "OPS-17" });
     await expect(dialog).toContainText("status: ACTIVE → DRAINING");
@@ -116,10 +116,17 @@ test("a page catches up after a break, and an operator can sign in without a quo
 test("the overview names unserved shards and a lost region, as the status does", async ({ page }) => {
   mesh = await Mesh.start("--regions", "2", "--nodes", "1");
   await mesh.set({ "presence.lease": "2s", "presence.suspect_after": "1s" });
-  await mesh.send("POST", "/meshkit/namespaces", { id: "orders", service: "orders", shards: 8 });
+  await mesh.createNamespace("orders", { service: "orders", shards: 8 });
+  await mesh.addReportingPeer("orders", "orders-1", async () => ({}));
+  await expect.poll(async () => (await mesh.get("/meshkit/services")).items[0]?.served).toBe(1);
+  await mesh.leave("orders-1", { crashed: true });
   await signIn(page, mesh, "observe");
   mesh.kill(1);
-  for (const text of ["8 shards of orders unserved for", "such as orders/0", "Cluster dev-2 does not respond"]) {
+  for (const text of [
+    "8 shards of orders have been unserved for",
+    "such as orders/0",
+    "Cluster dev-2 does not respond",
+  ]) {
     await expect(section(page, "Needs attention")).toContainText(text, { timeout: 30_000 });
   }
   await inspect(page, "findings", "desktop-light");

@@ -44,6 +44,9 @@ for (const { name: look, viewport, colorScheme } of LOOKS) {
     // Each page with a text that it must show.
     const pages = {
       overview: ["", "by a planned failover"],
+      services: ["/services", "demo"],
+      search: [`/search?q=${encodeURIComponent("<img src=x")}`, "<img src=x in demo"],
+      manual: ["/manual/runbooks/read-the-status", "The status is red"],
       peers: ["/peers", HOSTILE],
       peer: ["/peers/evil", HOSTILE],
       namespaces: ["/namespaces", "rendezvous"],

@@ -1,8 +1,8 @@
 // Services, serving states and a key's timeline. The peers are scripted, and the nodes are real.
 
 import { expect, type Locator, type Page } from "@playwright/test";
-import { button, DESKTOP, section, sharedMesh, signIn, test, title } from "./support/browser";
-import { inspect, LOOKS } from "./support/inspect";
+import { button, section, sharedMesh, signIn, test, title } from "./support/browser";
+import { inspectLooks } from "./support/inspect";
 
 const HOSTILE = `<img src=x onerror=alert(1)><b>${"W".repeat(60)}</b>`;
 
@@ -28,15 +28,6 @@ function rowOf(page: Page, service: string): Locator {
 
 function cell(within: Locator, column: string): Locator {
   return within.locator(`[data-label="${column}"]`);
-}
-
-async function inspectLooks(page: Page, name: string): Promise<void> {
-  for (const { name: look, viewport, colorScheme } of LOOKS) {
-    await page.setViewportSize(viewport);
-    await page.emulateMedia({ colorScheme });
-    await inspect(page, name, look);
-  }
-  await page.setViewportSize(DESKTOP);
 }
 
 test.beforeAll(() => startService("carts"));

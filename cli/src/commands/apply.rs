@@ -1,7 +1,5 @@
 //! `mesh apply`
 
-use std::collections::BTreeSet;
-
 use api_client::Client;
 use proto::v1::{self, PatchConfigRequest};
 
@@ -14,7 +12,6 @@ use crate::{
     failure::Failure,
     history_loss, listing,
     mutation::MutationArgs,
-    output::sanitize,
     prompt, staged, values,
     wait::{self, WaitArgs},
 };
@@ -47,10 +44,11 @@ pub async fn run(app: &mut App<'_>, mut args: Args) -> Result<(), Failure> {
         ..MutationArgs::default()
     };
     let mut plan = manifest::plan(app, &args.input, &mutation, false).await?;
-    let mut steps = std::mem::take(&mut plan.steps);
     if args.dry_run {
-        return super::diff::print(app, &steps);
+        return super::diff::print(app, &plan).await;
     }
+
+    let mut steps = std::mem::take(&mut plan.steps);
     let client = app.client()?;
     for step in steps.iter().filter(|_| !args.yes) {
         confirm(app, &client, step, &mutation).await?;
@@ -72,7 +70,7 @@ pub async fn run(app: &mut App<'_>, mut args: Args) -> Result<(), Failure> {
             })?;
         printed = printed.and(step.print(app, &status));
     }
-    warn_of_other_requests(app, &client, &plan, &steps).await?;
+    manifest::warn_of_other_requests(app, &plan, Some(&steps)).await?;
     if args.wait.wait {
         wait_for_earlier_changes(app, &client, &plan, &args.wait).await?;
     }
@@ -80,35 +78,6 @@ pub async fn run(app: &mut App<'_>, mut args: Args) -> Result<(), Failure> {
         app.print_line("the mesh already matches the files")?;
     }
     printed.and(manifest::print_document(app, &steps))
-}
-
-/// Names the pending requests that would make a record differ from the files again, such as those of an earlier version.
-async fn warn_of_other_requests(
-    app: &mut App<'_>,
-    client: &Client,
-    plan: &Plan,
-    steps: &[Step],
-) -> Result<(), Failure> {
-    let (mut pending, status) = (Vec::new(), v1::approval::Status::PendingApproval.into());
-    let list = |limit, cursor| {
-        client.list_approvals(v1::ListApprovalsRequest {
-            limit,
-            cursor,
-            status,
-            ..Default::default()
-        })
-    };
-    listing::for_each_page(list, |page| pending.extend(page.items)).await?;
-    let own = BTreeSet::from_iter(steps.iter().flat_map(|step| &step.approval));
-    for v1::Approval { id, action, target, .. } in pending {
-        if plan.covers(&target) && !own.contains(&id) {
-            app.streams.eprint(&sanitize(&format!(
-                "warning: {action} {target} also waits for approval, and is not from these files; \
-                 if it is outdated, run `mesh approvals reject {id}`"
-            )));
-        }
-    }
-    Ok(())
 }
 
 /// A namespace shows its new values while its operation still runs. So a repeated command has no step that waits for that.

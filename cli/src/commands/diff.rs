@@ -1,38 +1,38 @@
 //! `mesh diff`
 
-use super::manifest::{self, InputArgs, Step};
+use super::manifest::{self, InputArgs, Plan};
 use crate::{app::App, failure::Failure, mutation::MutationArgs};
 
 pub async fn run(app: &mut App<'_>, args: &InputArgs) -> Result<(), Failure> {
-    // The mesh may demand these even of a dry run.
-    let (reason, ticket) = ("mesh diff".to_owned(), "mesh-diff".to_owned());
-    let steps = manifest::plan(
+    // The mesh may demand a reason even of a dry run.
+    let reason = "mesh diff".to_owned();
+    let plan = manifest::plan(
         app,
         args,
         &MutationArgs {
             reason,
-            ticket,
             ..Default::default()
         },
         true,
     )
-    .await?
-    .steps;
-    let printed = print(app, &steps);
-    match steps.is_empty() {
-        true => printed,
-        false => Err(Failure::new(
-            "differs",
-            "the mesh differs from the files",
-            "`mesh apply` makes these changes",
-        )),
+    .await?;
+
+    let printed = print(app, &plan).await;
+    if plan.steps.is_empty() {
+        return printed;
     }
+    Err(Failure::new(
+        "differs",
+        "the mesh differs from the files",
+        "`mesh apply` makes these changes",
+    ))
 }
 
-/// Prints steps that are not taken.
-pub(super) fn print(app: &mut App<'_>, steps: &[Step]) -> Result<(), Failure> {
-    for step in steps {
+/// Prints steps that are not taken, with the warnings that `mesh apply` would give.
+pub(super) async fn print(app: &mut App<'_>, plan: &Plan) -> Result<(), Failure> {
+    for step in &plan.steps {
         step.print(app, &format!("would be {}", step.effect))?;
     }
-    manifest::print_document(app, steps)
+    manifest::print_document(app, &plan.steps)?;
+    manifest::warn_of_other_requests(app, plan, None).await
 }

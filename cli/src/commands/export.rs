@@ -8,6 +8,7 @@ use serde_json::Value;
 use super::manifest::{
     Fields,
     clusters::{self, Descriptor},
+    keys::{self, LIST_KEYS},
     namespaces, settings,
 };
 use crate::{
@@ -32,9 +33,9 @@ pub async fn run(app: &mut App<'_>) -> Result<(), Failure> {
         .into_iter()
         .filter(|(_, one)| one.changed_revision > 1);
     let export = Export {
-        settings: with_numbers(settings::fields(&settings::read(&client).await?)),
+        settings: with_types(&settings::fields(&settings::read(&client).await?)),
         namespaces: namespaces
-            .map(|(id, one)| (id, with_numbers(namespaces::fields(&one))))
+            .map(|(id, one)| (id, with_types(&namespaces::fields(&one))))
             .collect(),
         clusters: clusters.map(|(id, one)| (id, Descriptor::of(&one))).collect(),
     };
@@ -46,11 +47,18 @@ pub async fn run(app: &mut App<'_>) -> Result<(), Failure> {
     Ok(app.print(&text)?)
 }
 
-/// Converts whole numbers, so that they are printed without quotes.
-fn with_numbers(fields: Fields) -> Value {
-    let convert = |text: String| match text.parse::<u64>() {
+fn with_types(fields: &Fields) -> Value {
+    let typed = fields.iter().map(|(key, text)| (key, typed_value(key, text)));
+    typed.collect()
+}
+
+/// Converts lists, and whole numbers so that they are printed without quotes.
+fn typed_value(key: &str, text: &str) -> Value {
+    if LIST_KEYS.contains(&key) {
+        return keys::items(text).into();
+    }
+    match text.parse::<u64>() {
         Ok(number) if number.to_string() == text => Value::from(number),
         Ok(_) | Err(_) => text.into(),
-    };
-    fields.into_iter().map(|(key, text)| (key, convert(text))).collect()
+    }
 }

@@ -4,14 +4,19 @@
 
 pub mod clusters;
 mod input;
+pub mod keys;
 pub mod namespaces;
+mod pending;
 pub mod settings;
 mod step;
 
 use std::{collections::BTreeMap, path::PathBuf};
 
 use self::input::{Input, Mistakes};
-pub use self::step::{Request, Step, print_document};
+pub use self::{
+    pending::warn_of_other_requests,
+    step::{Request, Step, print_document},
+};
 use crate::{app::App, failure::Failure, mutation::MutationArgs, values};
 
 /// The values of a record by key, as users write them.
@@ -26,12 +31,21 @@ pub struct InputArgs {
     /// Also delete the namespaces that no file names
     #[arg(long)]
     prune: bool,
-    /// With --prune: delete this namespace although its shards are not disabled (repeatable)
-    #[arg(long, value_name = "ID", requires = "prune", value_parser = values::id)]
+    /// With --prune: delete this namespace although its shards are not disabled. Or change its key rules although live
+    /// peers have not reported theirs (repeatable)
+    #[arg(long, value_name = "ID", value_parser = values::id)]
     confirm: Vec<String>,
     /// Keep the values that the files omit, instead of resetting them to their defaults
     #[arg(long)]
     keep_omitted: bool,
+}
+
+impl InputArgs {
+    /// Returns a request's `confirm`: the namespace's id if `--confirm` names it, and otherwise nothing.
+    fn confirmation(&self, id: &str) -> String {
+        let confirmed = self.confirm.iter().find(|confirmed| *confirmed == id);
+        confirmed.cloned().unwrap_or_default()
+    }
 }
 
 /// The result of comparing the files with the mesh.
@@ -103,15 +117,30 @@ pub async fn plan(
         }
         steps.extend(namespaces::plan(&current, wanted, args, &mut mistakes));
     }
+    let mut mutation = mutation.clone();
+    if is_read_only {
+        // `mesh diff` takes no ticket, but the mesh may demand one even of a dry run.
+        mutation.ticket = settings::example_ticket(&config);
+    }
     let mut changes_limits = false;
     for step in &mut steps {
-        match step.check(&client, mutation).await {
+        match step.check(&client, &mutation).await {
             Ok(()) => changes_limits |= step.differences.iter().any(|one| one.field.starts_with("limits.")),
             Err(error)
-                if is_read_only && (error.code() == "scope_missing" || matches!(step.request, Request::Delete(_))) => {}
+                if is_read_only
+                    && (matches!(error.code(), "scope_missing" | "confirmation_required")
+                        || matches!(step.request, Request::Delete(_))) =>
+            {
+                step.warn_of_shorter_retention()
+            }
             // The dry run has met the present limits.
             Err(error) if error.code() == "resource_exhausted" && changes_limits => {}
-            Err(error) if error.code() == "scope_missing" || error.retryable() || !error.is_remote() => {
+            // These are no mistakes of the file.
+            Err(error)
+                if matches!(error.code(), "scope_missing" | "ticket_required")
+                    || error.retryable()
+                    || !error.is_remote() =>
+            {
                 return Err(error.into());
             }
             Err(error) => mistakes.add(step.place_of(&error), step.describe_refusal(&error)),
@@ -119,6 +148,10 @@ pub async fn plan(
     }
     mistakes.report(app)?;
     steps.retain(|step| !step.differences.is_empty());
+    for step in &mut steps {
+        step.warn_of_shards(&client).await;
+    }
+
     Ok(Plan {
         steps,
         input,

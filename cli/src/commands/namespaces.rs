@@ -3,9 +3,11 @@
 mod create;
 pub(super) mod delete;
 mod get;
+pub(super) mod lease;
 mod list;
 mod policy;
 mod rebalance;
+pub(super) mod requests;
 pub(super) mod reshape;
 pub(super) mod spec;
 
@@ -18,6 +20,7 @@ use proto::v1::{
     namespace::{HandOff, Policy, Strategy},
 };
 
+use self::requests::RequestArgs;
 use crate::{
     app::App,
     failure::Failure,
@@ -35,13 +38,24 @@ pub enum Verb {
     /// Show one namespace, and how its shards are spread over peers
     Get(get::Args),
     /// Create a namespace and start an operation that places its shards
-    Create(create::Args),
+    Create(Box<create::Args>),
     /// Reassign a namespace's shards: for another strategy or replica count, or onto new peers (asks)
     Reshape(reshape::Args),
-    /// Change a namespace's move limits, rebalancer rules and readers
-    Policy(policy::Args),
+    /// Change a namespace's lease, request rules, move limits, rebalancer rules and readers
+    Policy(Box<policy::Args>),
     /// Delete a namespace (asks)
     Delete(delete::Args),
+}
+
+impl Verb {
+    /// Returns the flags for request rules, if the subcommand has them.
+    pub(super) fn request_args(&self) -> Option<&RequestArgs> {
+        match self {
+            Self::Create(args) => Some(&args.spec.requests),
+            Self::Policy(args) => Some(&args.requests),
+            Self::List(_) | Self::Get(_) | Self::Reshape(_) | Self::Delete(_) => None,
+        }
+    }
 }
 
 /// Runs a subcommand.
@@ -49,9 +63,9 @@ pub async fn run(app: &mut App<'_>, verb: Verb) -> Result<(), Failure> {
     match verb {
         Verb::List(args) => list::run(app, args).await,
         Verb::Get(args) => get::run(app, args).await,
-        Verb::Create(args) => create::run(app, args).await,
+        Verb::Create(args) => create::run(app, *args).await,
         Verb::Reshape(args) => reshape::run(app, args).await,
-        Verb::Policy(args) => policy::run(app, args).await,
+        Verb::Policy(args) => policy::run(app, *args).await,
         Verb::Delete(args) => delete::run(app, args).await,
     }
 }

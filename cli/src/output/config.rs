@@ -17,6 +17,8 @@ use crate::failure::Failure;
 
 /// The unit of a setting whose value is its text.
 const ADDRESS: &str = "address";
+/// The unit of a setting whose value is free text in its `choice`.
+const TEXT: &str = "text";
 
 /// Returns a value as `mesh config set` takes it: `15m`, `20%`, `0.5%`.
 fn format_value(value: u64, unit: &str) -> String {
@@ -81,6 +83,7 @@ impl Show for Setting {
         let number = |number| Text::from(format_value(number, &self.unit));
         let (default, min, max) = match (self.choices.first(), self.choices.last()) {
             (Some(first), Some(last)) => (Text::new(&self.default_choice), Text::new(first), Text::new(last)),
+            _ if self.unit == TEXT => (Text::new(&self.default_choice), Text::new(""), Text::new("")),
             _ => (number(self.default), number(self.min), number(self.max)),
         };
         let mut row = vec![

@@ -62,6 +62,22 @@ fn policy(namespace: &Namespace) -> [String; 4] {
     ]
 }
 
+/// Returns the namespace's request rules, in the words of their flags. An empty list has no line.
+fn requests(namespace: &Namespace) -> Vec<(&'static str, Text)> {
+    let Some(rules) = &namespace.requests else {
+        return Vec::new();
+    };
+    let lists = [
+        ("key", &rules.keys),
+        ("reads", &rules.reads),
+        ("streams", &rules.streams),
+    ];
+    let declared = lists.into_iter().filter(|(_, list)| !list.is_empty());
+    declared
+        .map(|(name, list)| (name, Text::new(&list.join(", "))))
+        .collect()
+}
+
 /// Returns the namespace's rules for the rebalancer, in the words of their flags. Older nodes send none.
 fn rebalance(namespace: &Namespace) -> Vec<(&'static str, Text)> {
     let Some(rules) = &namespace.rebalance else {
@@ -184,6 +200,10 @@ impl Show for Namespace {
             ("selector", Text::new(&self.selector)),
             ("service", Text::new(&self.service)),
             ("ownership", ownership(self)),
+        ]);
+        lines.extend(self.lease.map(|lease| ("lease", duration(Some(&lease)).into())));
+        lines.extend(requests(self));
+        lines.extend([
             ("hand-off", Text::new(&hand_off)),
             ("moves at once", Text::new(&moves_max)),
             ("time for a step", Text::new(&step)),

@@ -52,6 +52,14 @@ fn is_start(outage: &Outage) -> bool {
     matches!(cause, Some("no_owner" | "starting"))
 }
 
+/// Most services run no process for single keys, so 0 is left empty.
+fn awake_keys(service: &Service) -> Text {
+    match service.awake_keys {
+        0 => Text::new(""),
+        keys => keys.into(),
+    }
+}
+
 /// Formats a share. Rounding never yields `0%` or `100%`.
 fn percent(share: f64) -> String {
     match share > 0.0 && share < 1.0 {
@@ -93,6 +101,31 @@ fn traffic_cells(service: &Service) -> [(&'static str, Text); 3] {
         let text = service.traffic.as_ref().and_then(value).map(format);
         (name, text.unwrap_or_default().into())
     })
+}
+
+/// Returns the share of the requests for each way of failing that has occurred, and that of the requests without a key.
+fn failure_lines(traffic: &Traffic) -> Vec<(&'static str, Text)> {
+    let requests = traffic.requests_per_second;
+    let ways = [
+        (traffic.server_errors_per_second, "got a server error"),
+        (traffic.abandoned_per_second, "were abandoned by their client"),
+        (traffic.undelivered_per_second, "reached no owner"),
+        (traffic.overloaded_per_second, "were refused by an overloaded owner"),
+    ];
+    let ways = ways.into_iter().filter(|(rate, _)| *rate > 0.0);
+    let ways = Vec::from_iter(ways.map(|(rate, way)| format!("{} {way}", percent(rate / requests))));
+
+    let mut lines = Vec::new();
+    if !ways.is_empty() {
+        lines.push(("failures", ways.join(", ").into()));
+    }
+    let keyless = traffic.keyless_per_second;
+    if keyless > 0.0 {
+        let share = percent(keyless / (keyless + requests));
+        let text = format!("{}/s get 400, which is {share} of all requests", figure(keyless));
+        lines.push(("no key", text.into()));
+    }
+    lines
 }
 
 /// Returns a value for each minute of the last hour. The leader's clock may be ahead of this machine's.
@@ -164,6 +197,7 @@ impl Show for Service {
             "req",
             "errors",
             "p99",
+            "awake",
             "moves",
             "last hour",
         ];
@@ -192,6 +226,7 @@ impl Show for Service {
         row.extend(traffic_cells(self).map(|(_, cell)| cell));
         let served = by_minute(&self.last_hour, display, |sample| Some(sample.served));
         row.extend([
+            awake_keys(self),
             self.moving.into(),
             plot(served.chunks(TABLE_BAR_MINUTES).map(lowest), 1.0),
         ]);
@@ -221,17 +256,23 @@ impl Show for Service {
             ("namespaces", self.namespaces.join(", ").into()),
             ("peers", peers.into()),
         ];
+        lines.push(("awake keys", awake_keys(self)));
         lines.extend(traffic_cells(self));
+        lines.extend(self.traffic.iter().flat_map(failure_lines));
         lines.push(("moves", self.moving.into()));
         lines
     }
 }
 
+/// The number of a service's outages that fit on a screen beside the rest of its status.
+const OUTAGES_SHOWN: usize = 10;
+
 /// Lays out a service without its findings.
 pub fn render_state(service: &Service, display: DisplayOptions) -> String {
     let mut out = table::record(service.details(display), display) + &render_last_hour(&service.last_hour, display);
     if !service.outages.is_empty() {
-        let rows = service.outages.iter().map(|outage| {
+        let shown = if display.wide { usize::MAX } else { OUTAGES_SHOWN };
+        let rows = service.outages.iter().take(shown).map(|outage| {
             let fact = outage.serving.clone().unwrap_or_default();
             vec![
                 Text::new(&fact.cause),
@@ -244,6 +285,9 @@ pub fn render_state(service: &Service, display: DisplayOptions) -> String {
         });
         let header = ["cause", "state", "shards", "such as", "since", "detail"];
         out += &format!("\n{}", table::rows(&header, rows, display));
+        if service.outages.len() > shown {
+            out += &format!("`-o wide` lists {} more.\n", service.outages.len() - shown);
+        }
     }
     if !service.moves.is_empty() {
         let rows = service.moves.iter().map(|one| {
@@ -268,7 +312,7 @@ pub fn render(service: &Service, display: DisplayOptions) -> String {
     let state = render_state(service, display);
     match service.findings.is_empty() {
         true => state,
-        false => format!("{state}\n{}", findings::render(&service.findings, &[], display)),
+        false => format!("{state}\n{}", findings::render(&service.findings, 0, &[], display)),
     }
 }
 

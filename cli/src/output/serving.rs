@@ -1,7 +1,7 @@
 //! The fact of whether a shard is served.
 
 use anstyle::Style;
-use proto::v1::{Serving, serving::State};
+use proto::v1::{Serving, Shard, serving::State};
 
 use super::{DisplayOptions, enum_label, style, table::Text, time::format_time};
 
@@ -17,6 +17,16 @@ pub(super) fn colour(serving: &Serving) -> Style {
 /// Returns the state as one word.
 pub fn state(serving: &Serving) -> Text {
     Text::from(enum_label(serving.state().as_str_name())).styled(colour(serving))
+}
+
+/// Returns the cause of a shard that is not served. `mesh manual` takes it as a topic.
+pub fn cause(shard: &Shard) -> Text {
+    Text::new(shard.serving.as_ref().map_or("", |serving| &serving.cause))
+}
+
+/// Returns the cause of a shard that is not served, as a sentence.
+pub fn detail(shard: &Shard) -> Text {
+    Text::new(shard.serving.as_ref().map_or("", |serving| &serving.detail))
 }
 
 /// Returns the state with its start and cause: `unserved, began 12s ago (owner_crashed): …`.

@@ -1,6 +1,6 @@
 //! The status screen: health, leader, lag and alarms.
 
-use proto::v1::{Node, Status, node, status::Finding};
+use proto::v1::{Node, Status, node};
 
 use super::{
     DisplayOptions, alarms, distribution, enum_label, findings, format_counts, sanitize, style,
@@ -12,13 +12,8 @@ use super::{
 pub fn unhealthy_reason(status: &Status) -> Option<(String, String)> {
     outage(status).or_else(|| {
         let critical = || status.findings.iter().filter(|found| found.severity == "critical");
-        Some((summarize(critical()), critical().next()?.hint.clone()))
+        Some((findings::headline(critical()), critical().next()?.hint.clone()))
     })
-}
-
-fn summarize<'a>(findings: impl Iterator<Item = &'a Finding>) -> String {
-    let summaries: Vec<String> = findings.map(|found| sanitize(&found.summary).to_string()).collect();
-    summaries.join("; ")
 }
 
 /// Returns why nothing can be committed, and what to do.
@@ -92,7 +87,7 @@ pub fn render(
         (true, false) => Some("warnings"),
         (true, true) => has_notices.then_some("notices"),
     };
-    let problems = match summarize(status.findings.iter().filter(|found| found.severity != "notice")) {
+    let problems = match findings::headline(status.findings.iter().filter(|found| found.severity != "notice")) {
         none if none.is_empty() => none,
         problems => format!(": {problems}"),
     };
@@ -126,7 +121,12 @@ pub fn render(
     ));
     if !status.findings.is_empty() {
         out.push('\n');
-        out.push_str(&findings::render(&status.findings, &status.alarms, display));
+        out.push_str(&findings::render(
+            &status.findings,
+            status.findings_omitted,
+            &status.alarms,
+            display,
+        ));
     }
     if !status.alarms.is_empty() {
         out.push('\n');
@@ -147,6 +147,28 @@ pub fn render(
             vec![(*node).into(), line.styled(style::YELLOW)]
         });
         out.push_str(&table::rows(&["node", "warning"], warnings, display));
+    }
+    if display.wide && !status.credentials.is_empty() {
+        out.push('\n');
+        out.push_str(&credentials(status, display));
+    }
+    out
+}
+
+/// Lists everything that expires.
+fn credentials(status: &Status, display: DisplayOptions) -> String {
+    let rows = status.credentials.iter().map(|credential| {
+        let date = since(credential.expires_at.as_ref(), display);
+        let date = match credential.severity.as_str() {
+            "" => date,
+            "critical" => date.styled(style::RED),
+            _ => date.styled(style::YELLOW),
+        };
+        vec![Text::new(&credential.kind), Text::new(&credential.holder), date]
+    });
+    let mut out = table::rows(&["credential", "holder", "expires"], rows, display);
+    if status.credentials_omitted > 0 {
+        out.push_str(&format!("and {} more that expire later\n", status.credentials_omitted));
     }
     out
 }

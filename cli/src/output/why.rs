@@ -5,7 +5,7 @@ use std::time::Duration;
 use prost_types::Timestamp;
 use proto::v1::{
     KeyTimeline, Serving,
-    key_timeline::{Change, Outage},
+    key_timeline::{Change, Outage, UnwatchedPeriod},
     serving::State,
 };
 
@@ -16,6 +16,9 @@ use super::{
     table::{self, Text},
     time::{relative, rfc3339, time_of_day},
 };
+
+/// The number of unwatched periods in the summary.
+const UNWATCHED_SHOWN: usize = 3;
 
 /// Lays out a timeline. Both lists start with their latest entry.
 pub fn timeline(key: &str, timeline: &KeyTimeline, mut display: DisplayOptions) -> String {
@@ -81,6 +84,8 @@ fn summary(key: &str, timeline: &KeyTimeline, display: DisplayOptions) -> Vec<(&
             .iter()
             .map(|sentence| ("unknown", Text::new(sentence).styled(style::YELLOW))),
     );
+    let unwatched = unwatched_lines(&timeline.unwatched, display);
+    lines.extend(unwatched.into_iter().map(|line| ("unwatched", line.into())));
     let count = format_count(timeline.outages.len() as u64, "outage");
     lines.push((
         "period",
@@ -93,11 +98,36 @@ fn summary(key: &str, timeline: &KeyTimeline, display: DisplayOptions) -> Vec<(&
     lines
 }
 
+/// Describes the latest periods, latest first. The wide form has all of them.
+fn unwatched_lines(periods: &[UnwatchedPeriod], display: DisplayOptions) -> Vec<String> {
+    let shown = if display.wide { periods.len() } else { UNWATCHED_SHOWN };
+    let latest = periods.iter().rev().take(shown);
+    let mut lines = Vec::from_iter(latest.map(|period| describe_unwatched(period, display)));
+    if periods.len() > shown {
+        let earlier = format_count((periods.len() - shown) as u64, "earlier time");
+        lines.push(format!("`-o wide` also lists {earlier}."));
+    }
+    lines
+}
+
+fn describe_unwatched(period: &UnwatchedPeriod, display: DisplayOptions) -> String {
+    let since = time(period.since.as_ref(), display);
+    match &period.until {
+        Some(until) => format!(
+            "The leader changed or stalled between {since} and {}. Outages in that time may be missing or incomplete.",
+            time(Some(until), display)
+        ),
+        None => {
+            format!("The leader changed or stalled after {since}. Outages since then may be missing or incomplete.")
+        }
+    }
+}
+
 fn causes(outage: &Outage) -> impl Iterator<Item = &Serving> {
     outage.serving.iter().chain(&outage.later_causes)
 }
 
-/// Returns the cause that lasted longest. A certain cause wins over a doubt.
+/// Returns the cause that lasted longest. A certain cause wins over an uncertain one.
 fn main_cause(outage: &Outage, display: DisplayOptions) -> Serving {
     let ends = outage.later_causes.iter().map(|next| next.since).chain([outage.until]);
     let longest = causes(outage).zip(ends).max_by_key(|(cause, until)| {

@@ -72,7 +72,7 @@ async fn critical_finding_makes_status_exit_1_in_every_format() {
             severity: "critical".into(),
             summary: "too many peers are silent".into(),
             detail: silence.detail.clone(),
-            hint: "see the runbook mass-silence".into(),
+            hint: "run `mesh presence list`".into(),
             ..Default::default()
         }],
         ..records::status()
@@ -83,7 +83,7 @@ async fn critical_finding_makes_status_exit_1_in_every_format() {
     assert_eq!(mesh(&node, "status -o json").await.exit, 1);
     assert_eq!(mesh(&node, "status --consistency local").await.exit, 0);
     let ran = mesh(&node, "status").await;
-    assert!(ran.exit == 1 && ran.err.contains("runbook mass-silence"), "{}", ran.err);
+    assert!(ran.exit == 1 && ran.err.contains("mesh presence list"), "{}", ran.err);
     for said in [
         "mesh demo, cluster dev-1: UNHEALTHY: too many peers are silent\n",
         " 18 (18 suspect), of which 1 draining\n",

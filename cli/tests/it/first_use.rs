@@ -33,7 +33,7 @@ async fn short_help_and_missing_flags_of_the_daemons_match_the_golden() {
         "agent --per-shard",
         "agent --service carts --listen :8080 python3 carts.py",
         "proxy",
-        "proxy -n carts --listen :8080 --json",
+        "proxy -n carts --json",
     ] {
         transcript += &format!("$ mesh {line}\n{}", shown(&mesh_with(line, &[]).await));
     }

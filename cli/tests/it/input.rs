@@ -187,8 +187,9 @@ fn every_path_argument_expands_a_tilde() {
     let is_path = |argument: &clap::Arg| {
         argument.get_value_parser().type_id() == TypeId::of::<PathBuf>() && !has_value_name(argument, "PLACE")
     };
-    for parsed in parse_with_each(is_path, "~/saved") {
-        assert_eq!(parsed, Ok(api_input::path::expand("~/saved")));
+    // A namespace's `--key` takes only a path that exists.
+    for parsed in parse_with_each(is_path, "~/.") {
+        assert_eq!(parsed, Ok(api_input::path::expand("~/.")));
     }
 }
 

@@ -182,6 +182,8 @@ pub fn status() -> Status {
         read_only: false,
     };
     Status {
+        credentials: Vec::new(),
+        credentials_omitted: 0,
         role: String::new(),
         active_cluster: String::new(),
         mesh: "demo".into(),
@@ -255,8 +257,9 @@ pub fn status() -> Status {
             severity: "warning".into(),
             summary: "node 3 does not respond".into(),
             detail: String::new(),
-            hint: "see the runbook leader-loss".into(),
+            hint: "start the node, or replace it".into(),
             ..Default::default()
         }],
+        findings_omitted: 0,
     }
 }

@@ -40,6 +40,7 @@ fn orders() -> Service {
                 seconds: 0,
                 nanos: 4_200_000,
             }),
+            ..Traffic::default()
         }),
     };
     Service {
@@ -48,6 +49,7 @@ fn orders() -> Service {
         served: 0.75,
         namespaces: vec!["orders".into()],
         shards: 16,
+        awake_keys: 12,
         peers: Some(Peers {
             alive: 3,
             dead: 1,
@@ -75,6 +77,8 @@ fn orders() -> Service {
             blocked_by: "a request has run for 9s\u{1b}[2J".into(),
         }],
         findings: vec![Finding {
+            name: "SHARDS_UNSERVED".into(),
+            cause: "owner_crashed".into(),
             severity: "critical".into(),
             summary: "4 shards of orders unserved".into(),
             hint: "run `mesh why`".into(),

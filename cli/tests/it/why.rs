@@ -2,7 +2,7 @@
 
 use proto::v1::{
     ExplainKeyRequest, FencingToken, KeyTimeline, Serving,
-    key_timeline::{Change, Outage},
+    key_timeline::{Change, Outage, UnwatchedPeriod},
     serving::State,
 };
 
@@ -23,6 +23,12 @@ fn timeline() -> KeyTimeline {
     };
     let failing = cause(State::Unserved, 70, "requests_fail", "requests fail on p2: \u{1b}[2J");
     KeyTimeline {
+        unwatched: [(3_000, ago(2_970)), (2_000, ago(1_975)), (720, ago(590)), (80, None)]
+            .map(|(seconds, until)| UnwatchedPeriod {
+                since: ago(seconds),
+                until,
+            })
+            .into(),
         namespace: "orders".into(),
         key_hash: "b000000000000001".into(),
         from: ago(3_660),

@@ -5,6 +5,7 @@ import type { Item, Params, Path, Problem, Result } from "./types";
 /** Longer than the node's own deadline, so that its more precise error comes first. */
 const TIMEOUT_MS = 25_000;
 const PAGE_ITEMS_MAX = 1000;
+const MANUAL = "/console/assets/manual/";
 
 export class ApiError extends Error {
   constructor(
@@ -82,6 +83,29 @@ export async function call<T>(request: Call): Promise<{ status: number; body: T;
   if (body?.field === "Mesh-Csrf-Token") credential.onReplaced();
   const foreign = { code: `http_${response.status}`, detail: `unexpected response: HTTP ${response.status}` };
   throw new ApiError(response.status, body?.code ? body : foreign);
+}
+
+export interface ManualText {
+  /** The page, such as `runbooks/dead-peer`. */
+  path: string;
+  /** The heading of the topic's section; may be empty. */
+  anchor: string;
+  text: string;
+}
+
+/** Reads the page of the manual that covers a topic. */
+export async function readManual(topic: string): Promise<ManualText> {
+  const path = MANUAL + topic.split("/").map(encodeURIComponent).join("/");
+  const response = await fetch(path, { signal: AbortSignal.timeout(TIMEOUT_MS) }).catch(() => undefined);
+  if (!response) throw new ApiError(0, { code: "no_response", detail: `${location.host} does not respond` });
+  if (!response.ok) {
+    const detail = response.status === 404 ? "the manual of this node has no such topic" : "cannot read the manual";
+    throw new ApiError(response.status, { code: `http_${response.status}`, detail });
+  }
+
+  const place = response.headers.get("Content-Location") ?? "";
+  const [page = "", anchor = ""] = place.slice(MANUAL.length).split("#");
+  return { path: page, anchor, text: await response.text() };
 }
 
 export interface List<T> {

@@ -46,12 +46,12 @@ export function Frame({ identity }: { identity: Identity }) {
   );
 }
 
-/** Returns the page of an id, or else a search of the peers. */
+/** Returns the page of an id, or else a search for a key or a peer. */
 function pageFor(text: string): string {
   const prefix = /^(op|ap|rp)-\d{12}-/.exec(text)?.[1];
   if (prefix) return href([{ op: "operations", ap: "approvals" }[prefix] ?? "plans", text]);
   if (/^[^/\s]+\/\d+$/.test(text)) return href(["shards", ...text.split("/")]);
-  return href(["peers"], { q: text });
+  return text ? href(["search"], { q: text }) : href(["peers"]);
 }
 
 function Search() {
@@ -65,8 +65,8 @@ function Search() {
     <form class="search" onSubmit={submit}>
       <input
         type="search"
-        aria-label="Find a peer, shard or id"
-        placeholder="Peer, shard or id"
+        aria-label="Find a key, peer, shard or id"
+        placeholder="Key, peer, shard or id"
         autocapitalize="off"
         spellcheck={false}
         value={text}

@@ -3,6 +3,7 @@
 import { Fragment } from "preact";
 import { ApprovalPage, ApprovalsPage } from "../pages/approvals";
 import { AuditPage } from "../pages/audit";
+import { ManualPage } from "../pages/manual";
 import { NamespacePage, NamespacesPage } from "../pages/namespaces";
 import { OperationPage, OperationsPage } from "../pages/operations";
 import { OverviewPage } from "../pages/overview";
@@ -10,7 +11,8 @@ import { PeerPage } from "../pages/peer";
 import { PeersPage } from "../pages/peers";
 import { PlanPage, PlansPage } from "../pages/plans";
 import { ReplicationPage } from "../pages/replication";
-import { ServicePage } from "../pages/services";
+import { SearchPage } from "../pages/search";
+import { ServicePage, ServicesPage } from "../pages/services";
 import { SettingsPage } from "../pages/settings";
 import { ShardPage, ShardsPage } from "../pages/shards";
 import { WhyPage } from "../pages/why";
@@ -18,12 +20,13 @@ import { address, segmentsOf } from "../state/router";
 import { useStore } from "../state/store";
 import { Page } from "../ui/layout";
 
-function pageAt([section, id, number]: string[]) {
+function pageAt([section, ...rest]: string[]) {
+  const [id, number] = rest;
   switch (section) {
     case undefined:
       return <OverviewPage />;
     case "services":
-      return id ? <ServicePage name={id} /> : <OverviewPage />;
+      return id ? <ServicePage name={id} /> : <ServicesPage />;
     case "why":
       return id ? <WhyPage namespace={id} /> : <NamespacesPage />;
     case "peers":
@@ -44,6 +47,10 @@ function pageAt([section, id, number]: string[]) {
       return <AuditPage />;
     case "settings":
       return <SettingsPage />;
+    case "search":
+      return <SearchPage />;
+    case "manual":
+      return <ManualPage topic={rest.join("/")} />;
     default:
       return (
         <Page title="Page not found" parent={["Overview"]}>

@@ -115,7 +115,7 @@ function Locate({ namespace }: { namespace: string }) {
 }
 
 function Details({ namespace }: { namespace: Schema<"Namespace"> }) {
-  const { policy, rebalance, operation, elastic } = namespace;
+  const { policy, rebalance, operation, elastic, requests } = namespace;
   return (
     <Section title="Details">
       <Facts
@@ -127,7 +127,11 @@ function Details({ namespace }: { namespace: Schema<"Namespace"> }) {
           Replicas: namespace.replicas,
           Strategy: words(namespace.strategy),
           Ownership: ownershipOf(namespace),
+          Lease: namespace.lease,
           Service: namespace.service && <RecordLink kind="service" id={namespace.service} />,
+          "Key of a request": requests?.keys.join(", "),
+          Reads: requests?.reads.join(", "),
+          Streams: requests?.streams.join(", "),
           Selector: namespace.selector,
           "Preferred region": namespace.region,
           "Hand-off": policy && words(policy.handOff),

@@ -7,7 +7,7 @@ import { useList, useQuery } from "../state/query";
 import { href } from "../state/router";
 import { isAway, isOutdated, SummaryContext } from "../state/summary";
 import { Breakdown, type Part } from "../ui/figure";
-import { duration, number } from "../ui/format";
+import { duration, number, words } from "../ui/format";
 import { Facts, Loaded, Notice, Page, Section } from "../ui/layout";
 import { Table } from "../ui/table";
 import { Badge, Time, type Tone } from "../ui/text";
@@ -37,7 +37,7 @@ export function OverviewPage() {
         {(status) => (
           <>
             <Services />
-            <Attention found={found} />
+            <Attention found={found} omitted={status.findingsOmitted} />
             {!found.length && (
               <Notice tone={isCurrent ? "good" : "quiet"}>
                 <strong>{isCurrent ? "Nothing needs attention." : "Waiting for current data…"}</strong>
@@ -55,6 +55,7 @@ export function OverviewPage() {
               </Section>
             )}
             <Nodes status={status} />
+            {Boolean(status.credentials?.length) && <Credentials status={status} />}
           </>
         )}
       </Loaded>
@@ -110,7 +111,8 @@ function Figures({ status, isStale }: { status: Status; isStale: boolean }) {
       <Breakdown
         title="Peers by status"
         parts={linked("peers", "status", [
-          ["good", peers?.active, "active"],
+          // A peer stays active after it has gone, so only its health can be green.
+          ["quiet", peers?.active, "active"],
           ["warn", peers?.cordoned, "cordoned"],
           ["busy", peers?.draining, "draining"],
           ["quiet", peers?.drained, "drained"],
@@ -155,6 +157,32 @@ function Nodes({ status }: { status: Status }) {
           Epoch: status.epoch,
           "Feature level": status.featureLevel,
           "Certificate expires": status.certificateExpiresAt && <Time at={status.certificateExpiresAt} />,
+        }}
+      />
+    </Section>
+  );
+}
+
+function Credentials({ status }: { status: Status }) {
+  return (
+    <Section
+      title="Everything that expires"
+      aside={status.credentialsOmitted > 0 && `${number(status.credentialsOmitted)} more expire later`}
+    >
+      <Table
+        rows={status.credentials}
+        rowKey={({ kind, holder }) => `${kind} ${holder}`}
+        columns={{
+          Credential: ({ kind }) => words(kind),
+          Holder: ({ holder }) => holder,
+          Expires: ({ expiresAt }) => <Time at={expiresAt} />,
+          Renewal: ({ severity }) =>
+            severity && (
+              <Badge
+                value={severity === "critical" ? "urgent" : "due"}
+                tone={severity === "critical" ? "bad" : "warn"}
+              />
+            ),
         }}
       />
     </Section>

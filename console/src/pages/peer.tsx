@@ -8,7 +8,7 @@ import { record, useQuery } from "../state/query";
 import { href } from "../state/router";
 import { SummaryContext } from "../state/summary";
 import { Facts, Loaded, Notice, Page, Section } from "../ui/layout";
-import { healthOf } from "../ui/serving";
+import { healthOf, PeerStatusBadge } from "../ui/serving";
 import { Badge, labelsOf, RecordLink, Time } from "../ui/text";
 import { History } from "./audit";
 import { Explanation } from "./load";
@@ -23,7 +23,14 @@ export function PeerPage({ id }: { id: string }) {
     <Page
       title={id}
       parent={["Peers", "peers"]}
-      badges={peer && [peer.status, healthOf(peer)].map((value) => <Badge key={value} value={value} />)}
+      badges={
+        peer && (
+          <>
+            <PeerStatusBadge peer={peer} />
+            <Badge value={healthOf(peer)} />
+          </>
+        )
+      }
       actions={peer && <ActionButtons actions={peerActions(peer)} />}
     >
       {requests?.map((request) => (

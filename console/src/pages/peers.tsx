@@ -3,19 +3,19 @@
 import type { List, Reader } from "../api/client";
 import type { Peer } from "../api/types";
 import { findPeers } from "../state/peer-index";
-import { useList } from "../state/query";
+import { type ListQuery, useList } from "../state/query";
 import { useParam } from "../state/router";
 import { EnumFilter, FilterField } from "../ui/fields";
 import { Page } from "../ui/layout";
-import { healthOf, type PeerHealth } from "../ui/serving";
+import { healthOf, type PeerHealth, PeerStatusBadge } from "../ui/serving";
 import { ListTable } from "../ui/table";
 import { Badge, labelsOf, RecordLink } from "../ui/text";
 
 interface Filter {
   text: string;
-  status: Peer["status"];
-  health: PeerHealth;
-  service: string;
+  status?: Peer["status"];
+  health?: PeerHealth;
+  service?: string;
 }
 
 function searchable({ id, endpoints, zone, region, role, service, labels }: Peer): string {
@@ -23,7 +23,11 @@ function searchable({ id, endpoints, zone, region, role, service, labels }: Peer
   return [id, ...endpoints, zone, region, role, service, ...pairs].join(" ").toLowerCase();
 }
 
-async function search(reader: Reader, { text, status, health, service }: Filter, limit: number): Promise<List<Peer>> {
+export async function searchPeers(
+  reader: Reader,
+  { text, status, health, service }: Filter,
+  limit: number,
+): Promise<List<Peer>> {
   if (!text && !health && !service) return reader.list("/meshkit/peers", { status }, limit);
   const terms = text.toLowerCase().split(/\s+/);
   const found = await findPeers(reader, (peer) => {
@@ -41,7 +45,7 @@ export function PeersPage() {
   const [health, setHealth] = useParam<PeerHealth>("health");
   const [service, setService] = useParam("service");
   const filter = { text, status, health, service };
-  const peers = useList((reader, limit) => search(reader, filter, limit), [filter], { on: ["peer"] });
+  const peers = useList((reader, limit) => searchPeers(reader, filter, limit), [filter], { on: ["peer"] });
   return (
     <Page title="Peers">
       <div class="card">
@@ -61,21 +65,27 @@ export function PeersPage() {
           />
           <FilterField label="Service" value={service} onChange={setService} />
         </div>
-        <ListTable
-          query={peers}
-          rowKey={(peer) => peer.id}
-          empty={text || status || health || service ? "No peer matches." : "No peer has registered or joined yet."}
-          columns={{
-            Peer: (peer) => <RecordLink kind="peer" id={peer.id} />,
-            Status: (peer) => <Badge value={peer.status} />,
-            Health: (peer) => <Badge value={healthOf(peer)} />,
-            Zone: (peer) => peer.zone,
-            Service: ({ service }) => service && <RecordLink kind="service" id={service} />,
-            Endpoint: (peer) => peer.endpoints[0],
-            Labels: (peer) => labelsOf(peer.labels),
-          }}
-        />
+        <PeerTable query={peers} isFiltered={Boolean(text || status || health || service)} />
       </div>
     </Page>
+  );
+}
+
+export function PeerTable({ query, isFiltered }: { query: ListQuery<Peer>; isFiltered: boolean }) {
+  return (
+    <ListTable
+      query={query}
+      rowKey={(peer) => peer.id}
+      empty={isFiltered ? "No peer matches." : "No peer has registered or joined yet."}
+      columns={{
+        Peer: (peer) => <RecordLink kind="peer" id={peer.id} />,
+        Status: (peer) => <PeerStatusBadge peer={peer} />,
+        Health: (peer) => <Badge value={healthOf(peer)} />,
+        Zone: (peer) => peer.zone,
+        Service: ({ service }) => service && <RecordLink kind="service" id={service} />,
+        Endpoint: (peer) => peer.endpoints[0],
+        Labels: (peer) => labelsOf(peer.labels),
+      }}
+    />
   );
 }

@@ -1,4 +1,4 @@
-// The overview's list of services, and the page of one service.
+// The list of services, and the page of one service.
 
 import { useContext } from "preact/hooks";
 import type { ApiError, List, Reader } from "../api/client";
@@ -8,7 +8,7 @@ import { useList, useQuery } from "../state/query";
 import { href } from "../state/router";
 import { isOutdated, SummaryContext, useIsKnown } from "../state/summary";
 import { Figure, Legend, type Part } from "../ui/figure";
-import { count, number, sentence } from "../ui/format";
+import { count, number, percent, sentence } from "../ui/format";
 import { Facts, Loaded, Notice, Page, Section } from "../ui/layout";
 import { Cause } from "../ui/serving";
 import { ListTable, LongTable, Table } from "../ui/table";
@@ -17,6 +17,7 @@ import { Attention, findingOf } from "./attention";
 import { extremeOf, formatted, HourPlot, MEASURES, SERVED } from "./last-hour";
 
 const FIRST_SERVICES = 10;
+const FIRST_SERVICES_OF_PAGE = 50;
 
 function peersOf({ name, peers }: Service): Part[] {
   const link = (health: string) => href(["peers"], { service: name, health });
@@ -27,6 +28,18 @@ function peersOf({ name, peers }: Service): Part[] {
     ["bad", peers?.dead ?? 0, "dead", link("DEAD")],
     ["quiet", peers?.stopped ?? 0, "stopped", link("STOPPED")],
   ];
+}
+
+/** A service that has never run raises no alarm, but it is not green either. `mesh` uses the same words. */
+function healthOf(service: Service): string {
+  const hasPeers = peersOf(service).some(([, size]) => size > 0);
+  return service.health === "healthy" && service.served === 0 && !hasPeers ? "no peers" : service.health;
+}
+
+/** Returns the share of all requests that were refused for lack of a key. They count in no other figure. */
+function keylessShare({ traffic }: Service): number {
+  const keyless = traffic?.keylessPerSecond ?? 0;
+  return keyless && keyless / (keyless + (traffic?.requestsPerSecond ?? 0));
 }
 
 function changesService({ kind, before, after }: Change): boolean {
@@ -60,20 +73,38 @@ function isRefusal(error?: ApiError): boolean {
   return error !== undefined && !error.isTransient && !error.isUnknownCall;
 }
 
+export function ServicesPage() {
+  return (
+    <Page title="Services">
+      <div class="card">
+        <ServiceTable first={FIRST_SERVICES_OF_PAGE} />
+      </div>
+    </Page>
+  );
+}
+
 export function Services() {
+  return (
+    <Section title="Services">
+      <ServiceTable first={FIRST_SERVICES} />
+    </Section>
+  );
+}
+
+function ServiceTable({ first }: { first: number }) {
   const status = useContext(SummaryContext).status.data;
   const alarming = status?.findings?.filter(({ service, severity }) => service && severity !== "notice") ?? [];
   const troubled = [...new Set(alarming.map(({ service }) => service))];
   const query = useList((reader, limit) => readServices(reader, troubled, limit), [troubled, status?.health], {
     on: changesService,
     everyMs: POLL_MS,
-    first: FIRST_SERVICES,
+    first,
   });
   const isKnown = useIsKnown(query);
   const isUnknown = !isKnown && !isRefusal(query.error);
   const measures = MEASURES.map((measure) => [measure.title, (it: Service) => isKnown && formatted(measure, it)]);
   return (
-    <Section title="Services">
+    <>
       {isUnknown && <Unknown error={query.error} />}
       {(query.data || !isUnknown) && (
         <ListTable
@@ -82,15 +113,17 @@ export function Services() {
           empty="There is no service yet."
           columns={{
             Service: ({ name }) => <RecordLink kind="service" id={name} />,
-            Health: ({ health }) => <Badge value={isKnown ? health : "unknown"} />,
+            Health: (service) => <Badge value={isKnown ? healthOf(service) : "unknown"} />,
             ...Object.fromEntries(measures),
+            "Without a key": (service) => isKnown && keylessShare(service) > 0 && percent(keylessShare(service)),
             Peers: (service) => isKnown && <Legend parts={peersOf(service)} />,
+            "Awake keys": ({ awakeKeys }) => isKnown && awakeKeys > 0 && number(awakeKeys),
             Moves: ({ moving }) => isKnown && moving > 0 && number(moving),
             "Served, last hour": (service) => isKnown && <HourPlot measure={SERVED} service={service} />,
           }}
         />
       )}
-    </Section>
+    </>
   );
 }
 
@@ -104,7 +137,11 @@ export function ServicePage({ name }: { name: string }) {
   const isLoading = !status.data && !isOutdated(status);
   const service = isLoading ? undefined : query.data;
   return (
-    <Page title={name} parent={["Overview"]} badges={service && <Badge value={isKnown ? service.health : "unknown"} />}>
+    <Page
+      title={name}
+      parent={["Services", "services"]}
+      badges={service && <Badge value={isKnown ? healthOf(service) : "unknown"} />}
+    >
       {isKnown || isLoading || isRefusal(query.error) ? (
         <Loaded query={{ ...query, data: service }}>{(service) => <Present service={service} />}</Loaded>
       ) : (
@@ -127,7 +164,8 @@ function Present({ service }: { service: Service }) {
           </Figure>
         ))}
       </div>
-      <Attention found={service.findings.map((finding) => findingOf({ ...finding, service: "" }))} />
+      <Attention found={service.findings.map((finding) => ({ ...findingOf(finding), service: "", link: undefined }))} />
+      <FailedRequests service={service} />
       {service.outages.length > 0 && <Outages service={service} />}
       {service.moving > 0 && <Moves service={service} />}
       <Section title="Details">
@@ -135,10 +173,30 @@ function Present({ service }: { service: Service }) {
           of={{
             Peers: peers.some(([, size]) => size > 0) ? <Legend parts={peers} /> : "none",
             Shards: number(service.shards),
+            "Awake keys": service.awakeKeys > 0 ? number(service.awakeKeys) : undefined,
           }}
         />
       </Section>
     </>
+  );
+}
+
+/** Shows the share of the requests for each way in which they fail, or nothing if none fails. */
+function FailedRequests({ service }: { service: Service }) {
+  const { traffic } = service;
+  if (!traffic) return null;
+  const shares = Object.entries({
+    "Server error": traffic.serverErrorsPerSecond / traffic.requestsPerSecond,
+    "Client gave up": traffic.abandonedPerSecond / traffic.requestsPerSecond,
+    "Reached no owner": traffic.undeliveredPerSecond / traffic.requestsPerSecond,
+    "Refused as overloaded": traffic.overloadedPerSecond / traffic.requestsPerSecond,
+    "Refused for lack of a key": keylessShare(service),
+  }).filter(([, share]) => share > 0);
+  if (!shares.length) return null;
+  return (
+    <Section title="Failed requests">
+      <Facts of={Object.fromEntries(shares.map(([name, share]) => [name, percent(share)]))} />
+    </Section>
   );
 }
 

@@ -11,7 +11,7 @@ import { FilterField, SelectField, TimeFilter } from "../ui/fields";
 import { duration, sentence, words } from "../ui/format";
 import { Loaded, Notice, Page, Section } from "../ui/layout";
 import { Cause, ServingBadge } from "../ui/serving";
-import { Message, RecordLink, reasonOf, Time, toneOf } from "../ui/text";
+import { Clock, Message, RecordLink, reasonOf, Time, toneOf } from "../ui/text";
 
 type Timeline = Schema<"KeyTimeline">;
 type Interval = Timeline["outages"][number];
@@ -100,12 +100,19 @@ function Result({ read, endsNow }: { read: (reader: Reader) => Promise<Timeline>
 }
 
 /** Marks the outages and changes. The rest stays neutral, because parts of the period may be unknown. */
-function Strip({ timeline: { from, to, outages, changes } }: { timeline: Timeline }) {
+function Strip({ timeline: { from, to, outages, changes, unwatched = [] } }: { timeline: Timeline }) {
   const [start, end] = [Date.parse(from), Date.parse(to)];
   const offset = (at = to) => 100 * Math.min(1, Math.max(0, (Date.parse(at) - start) / (end - start || 1)));
   return (
     <div>
       <div class="strip" aria-hidden="true">
+        {unwatched.map(({ since, until }) => (
+          <span
+            key={since}
+            class="unwatched"
+            style={{ right: `${100 - offset(until)}%`, width: `${offset(until) - offset(since)}%` }}
+          />
+        ))}
         {outages.flatMap(byState).map(({ serving, until }) => (
           <span
             key={serving?.since}
@@ -126,8 +133,8 @@ function Strip({ timeline: { from, to, outages, changes } }: { timeline: Timelin
   );
 }
 
-/** Lists changes and outages together, newest first. */
-function Events({ timeline: { namespace, changes, outages, to } }: { timeline: Timeline }) {
+/** Lists changes, outages and unwatched periods together, newest first. */
+function Events({ timeline: { namespace, changes, outages, unwatched = [], to } }: { timeline: Timeline }) {
   const events = [
     ...changes.map((change) => ({
       at: change.at,
@@ -139,6 +146,7 @@ function Events({ timeline: { namespace, changes, outages, to } }: { timeline: T
       tone: toneOf(outage.serving?.state ?? ""),
       body: <Outage outage={outage} />,
     })),
+    ...unwatched.map((period) => ({ at: period.since ?? to, tone: "quiet", body: <Unwatched period={period} /> })),
   ].sort((a, b) => Date.parse(a.at) - Date.parse(b.at));
   return (
     <ul class="events">
@@ -167,6 +175,18 @@ function Outage({ outage: { serving, until, laterCauses } }: { outage: Interval 
         </p>
       ))}
     </>
+  );
+}
+
+function Unwatched({ period: { since = "", until } }: { period: Timeline["unwatched"][number] }) {
+  const start = <Clock atMs={Date.parse(since)} withSeconds />;
+  if (!until)
+    return <p>The leader changed or stalled after {start}. Outages since then may be missing or incomplete.</p>;
+  return (
+    <p>
+      The leader changed or stalled between {start} and <Clock atMs={Date.parse(until)} withSeconds />. Outages in that
+      time may be missing or incomplete.
+    </p>
   );
 }
 

@@ -27,14 +27,19 @@ export function navigate(to: string): void {
   scrollTo(0, 0);
 }
 
+/** Replaces this page with another, so that the Back button skips it. */
+export function redirect(to: string | URL): void {
+  history.replaceState(null, "", to);
+  address.set(new URL(location.href));
+}
+
 /** Returns a query parameter and its setter, which adds no history entry. */
 export function useParam<T extends string = string>(name: string): [T, (value: string) => void] {
   const set = (value: string) => {
     const url = new URL(location.href);
     if (value) url.searchParams.set(name, value);
     else url.searchParams.delete(name);
-    history.replaceState(null, "", url);
-    address.set(url);
+    redirect(url);
   };
   return [(useStore(address).searchParams.get(name) ?? "") as T, set];
 }
@@ -48,8 +53,7 @@ function restorePage(): void {
   const page = sessionStorage.getItem(REMEMBERED_PAGE);
   sessionStorage.removeItem(REMEMBERED_PAGE);
   if (!page || segmentsOf(address.value).length) return;
-  history.replaceState(null, "", page);
-  address.set(new URL(location.href));
+  redirect(page);
 }
 
 /** Follows links within the console without loading the page again. */

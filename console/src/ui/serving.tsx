@@ -1,6 +1,7 @@
 // Shows the server's fact of whether keys are served.
 
 import type { Peer, Serving } from "../api/types";
+import { href } from "../state/router";
 import { sentence, words } from "./format";
 import { Notice } from "./layout";
 import { Badge, Message, RecordLink, Time, toneOf } from "./text";
@@ -34,7 +35,10 @@ export function Cause({ of: { cause, detail, peer } }: { of: Serving }) {
     <span class="cause">
       <Message text={sentence(detail)} />
       <small>
-        <code>{cause}</code> {peer && "· "}
+        <a href={href(["manual", cause])} title="What to do">
+          <code>{cause}</code>
+        </a>{" "}
+        {peer && "· "}
         <RecordLink kind="peer" id={peer} />
       </small>
     </span>
@@ -42,6 +46,12 @@ export function Cause({ of: { cause, detail, peer } }: { of: Serving }) {
 }
 
 export type PeerHealth = Peer["health"] | "STOPPED";
+
+/** A peer stays active after it has gone, and is not green then. */
+export function PeerStatusBadge({ peer: { status, health } }: { peer: Peer }) {
+  const hasGone = status === "ACTIVE" && (health === "DEAD" || health === "SUSPECT");
+  return <Badge value={status} tone={hasGone ? "quiet" : undefined} />;
+}
 
 /** The API calls a peer that has left cleanly DEAD, and sets `stopped`. */
 export function healthOf({ health, stopped }: Peer): PeerHealth {

@@ -46,7 +46,7 @@ export function Table<T>({ rows, columns, rowKey, empty }: Props<T> & { rows: T[
   );
 }
 
-function More({ text, onClick }: { text: string; onClick: () => void }) {
+export function More({ text, onClick }: { text: string; onClick: () => void }) {
   return (
     <p class="more">
       <span>{text}</span>

@@ -36,3 +36,13 @@ export async function inspect(page: Page, name: string, look: string): Promise<v
   if (SCREENSHOTS)
     await page.screenshot({ path: `${SCREENSHOTS}/${look}-${name}.png`, fullPage: !name.includes("open") });
 }
+
+/** Inspects the page at each width and in each theme. */
+export async function inspectLooks(page: Page, name: string): Promise<void> {
+  for (const { name: look, viewport, colorScheme } of LOOKS) {
+    await page.setViewportSize(viewport);
+    await page.emulateMedia({ colorScheme });
+    await inspect(page, name, look);
+  }
+  await page.setViewportSize(DESKTOP);
+}

@@ -9,15 +9,13 @@ use std::{
 use serde::{Deserialize, Deserializer, de::IgnoredAny};
 use serde_saphyr::Spanned;
 
-use super::clusters::Descriptor;
+use super::{clusters::Descriptor, keys::Keys};
 use crate::{app::App, document, failure::Failure, output::sanitize};
 
 const FILE_MEBIBYTES_MAX: u64 = 8;
 const FILES_MAX: usize = 10_000;
 const SHOWN_MAX: usize = 50;
 
-/// The keys of a namespace.
-pub type Keys = BTreeMap<String, Spanned<String>>;
 /// The entries of one section in all files, by name.
 pub type Section<T> = BTreeMap<String, Entry<T>>;
 type FileSection<T> = Option<BTreeMap<String, Spanned<T>>>;

@@ -8,13 +8,14 @@ use clap::{
     error::{ContextKind, ErrorKind},
 };
 use proto::v1::{
-    self, CreateNamespaceRequest, Namespace,
+    self, CreateNamespaceRequest, Namespace, RequestRules,
     namespace::{HandOff, Ownership, Phase, Strategy},
 };
 
 use super::{
     Fields, InputArgs, Request, Step,
-    input::{Entry, Keys, Mistakes, Section},
+    input::{Entry, Mistakes, Section},
+    keys::{self, Keys, LIST_KEYS, SEPARATOR},
 };
 use crate::{commands::namespaces::spec::SpecArgs, failure::Failure, listing};
 
@@ -41,12 +42,13 @@ pub async fn read(client: &Client) -> Result<BTreeMap<String, Namespace>, Failur
 }
 
 /// Returns each key with its value, and its default.
-fn table(namespace: &Namespace) -> [(&'static str, Option<String>, &'static str); 21] {
+fn table(namespace: &Namespace) -> [(&'static str, Option<String>, &'static str); 25] {
     let (policy, elastic) = (
         namespace.policy.unwrap_or_default(),
         namespace.elastic.unwrap_or_default(),
     );
     let rules = namespace.rebalance.clone().unwrap_or_default();
+    let requests = namespace.requests.clone().unwrap_or_default();
     let number = |value: Option<u32>| value.map(|value| value.to_string());
     let percent = |value: Option<u32>| value.map(|value| format!("{value}%"));
     let word = |is_set: bool, word: &str| is_set.then(|| word.to_ascii_lowercase());
@@ -63,6 +65,7 @@ fn table(namespace: &Namespace) -> [(&'static str, Option<String>, &'static str)
             word(namespace.ownership() == Ownership::Affinity, "affinity"),
             "",
         ),
+        ("lease", duration(namespace.lease), ""),
         ("replicas", number(Some(namespace.replicas)), "0"),
         (
             "strategy",
@@ -71,6 +74,9 @@ fn table(namespace: &Namespace) -> [(&'static str, Option<String>, &'static str)
         ),
         ("region", Some(namespace.region.clone()), ""),
         ("selector", Some(namespace.selector.clone()), ""),
+        ("key", Some(requests.keys.join(SEPARATOR)), ""),
+        ("reads", Some(requests.reads.join(SEPARATOR)), ""),
+        ("streams", Some(requests.streams.join(SEPARATOR)), ""),
         ("readersMax", number(Some(elastic.readers_max)), "0"),
         ("handOff", word(policy.hand_off() == HandOff::Overlap, "overlap"), ""),
         ("movesMax", number(policy.moves_max), "16"),
@@ -110,6 +116,8 @@ fn requested_fields(request: CreateNamespaceRequest) -> Fields {
         service,
         ownership,
         elastic,
+        requests,
+        lease,
         ..
     } = request;
     fields(&Namespace {
@@ -123,6 +131,8 @@ fn requested_fields(request: CreateNamespaceRequest) -> Fields {
         service,
         ownership,
         elastic,
+        requests,
+        lease,
         ..Namespace::default()
     })
 }
@@ -147,7 +157,9 @@ fn parse(parser: &mut clap::Command, id: &str, values: &Fields) -> Result<Create
     if !values.contains_key("service") && !values.contains_key("shards") {
         return Err((String::new(), "it needs `service` or `shards`".to_owned()));
     }
-    let flags = values.iter().map(|(key, value)| match (key.as_str(), value.as_str()) {
+    // The lists bypass the parser, for which a value of `--key` may name a file.
+    let single = values.iter().filter(|(key, _)| !LIST_KEYS.contains(&key.as_str()));
+    let flags = single.map(|(key, value)| match (key.as_str(), value.as_str()) {
         // Tools for YAML 1.1, such as Helm, turn these words into booleans.
         ("rebalance", "true") => "--rebalance=on".to_owned(),
         ("rebalance", "false") => "--rebalance=off".to_owned(),
@@ -156,7 +168,11 @@ fn parse(parser: &mut clap::Command, id: &str, values: &Fields) -> Result<Create
     let spec = parser
         .try_get_matches_from_mut(flags)
         .and_then(|matches| SpecArgs::from_arg_matches(&matches));
-    spec.map(|spec| spec.request(id)).map_err(|error| {
+    let request = spec.map(|spec| CreateNamespaceRequest {
+        requests: request_rules(values),
+        ..spec.request(id)
+    });
+    request.map_err(|error| {
         let context = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
         let named = context(ContextKind::InvalidArg);
         let key = known
@@ -174,6 +190,22 @@ fn parse(parser: &mut clap::Command, id: &str, values: &Fields) -> Result<Create
     })
 }
 
+/// Returns the request rules among a namespace's values; `None` if all lists are empty.
+fn request_rules(values: &Fields) -> Option<RequestRules> {
+    let [keys, reads, streams] = LIST_KEYS.map(|key| values.get(key).map_or_else(Vec::new, |value| keys::items(value)));
+    let rules = RequestRules { keys, reads, streams };
+    (rules != RequestRules::default()).then_some(rules)
+}
+
+/// Returns the present values that stay if a file omits them.
+///
+/// The request rules always stay. Agents without flags depend on them, and a file may be older than the rules.
+fn kept_fields(current: Option<&Namespace>, args: &InputArgs) -> Fields {
+    let mut kept = current.map(fields).unwrap_or_default();
+    kept.retain(|key, _| args.keep_omitted || LIST_KEYS.contains(&key.as_str()));
+    kept
+}
+
 pub(super) fn plan(
     current: &BTreeMap<String, Namespace>,
     wanted: &Section<Keys>,
@@ -184,14 +216,19 @@ pub(super) fn plan(
     let (mut steps, none) = (Vec::new(), Fields::new());
     for (id, entry) in wanted {
         let (current, places) = (current.get(id), places(entry));
-        let mut values = current.filter(|_| args.keep_omitted).map(fields).unwrap_or_default();
+        let mut values = kept_fields(current, args);
         values.extend(
             entry
                 .value
+                .0
                 .iter()
                 .map(|(key, found)| (key.clone(), found.value.clone())),
         );
-        let planned = parse(&mut parser, id, &values).and_then(|request| match current {
+        let request = parse(&mut parser, id, &values).map(|request| CreateNamespaceRequest {
+            confirm: args.confirmation(id),
+            ..request
+        });
+        let planned = request.and_then(|request| match current {
             Some(current) => changes(current, request, &places),
             None => Ok([
                 Step::new(
@@ -213,10 +250,10 @@ pub(super) fn plan(
         }
     }
     for (id, namespace) in current.iter().filter(|(id, _)| args.prune && !wanted.contains_key(*id)) {
-        let confirm = args.confirm.iter().find(|confirmed| *confirmed == id);
+        let confirm = args.confirmation(id);
         let request = Request::Delete(v1::DeleteNamespaceRequest {
-            force: confirm.is_some(),
-            confirm: confirm.cloned().unwrap_or_default(),
+            force: !confirm.is_empty(),
+            confirm,
             id: id.clone(),
             ..Default::default()
         });
@@ -228,6 +265,7 @@ pub(super) fn plan(
 fn places(entry: &Entry<Keys>) -> Fields {
     let keys = entry
         .value
+        .0
         .iter()
         .map(|(key, found)| (key.clone(), entry.place_of(found)));
     keys.chain([(String::new(), entry.place())]).collect()
@@ -252,10 +290,14 @@ fn changes(
         let shape = shape.clone().into_iter().filter(|(key, _)| is_shape(key));
         Fields::from_iter(shape.chain(policy.clone().into_iter().filter(|(key, _)| !is_shape(key))))
     };
+    let has_new_rules = LIST_KEYS.iter().any(|key| before.get(*key) != after.get(*key));
     let policy = v1::SetNamespacePolicyRequest {
         id: wanted.id.clone(),
         policy: Some(wanted.policy.unwrap_or_default()),
         rebalance: Some(wanted.rebalance.clone().unwrap_or_default()),
+        requests: has_new_rules.then(|| wanted.requests.clone().unwrap_or_default()),
+        lease: (wanted.lease != current.lease).then(|| wanted.lease.unwrap_or_default()),
+        confirm: wanted.confirm.clone(),
         readers_max: wanted.elastic.map(|elastic| elastic.readers_max),
         ..Default::default()
     };

@@ -3,6 +3,7 @@
 use api_client::Client;
 use prost_types::{Value, value::Kind};
 use proto::v1::{Config, GetConfigRequest, PatchConfigRequest, Setting};
+use statemachine_rules::ticket::Pattern;
 
 use super::{
     Fields, InputArgs, Request, Step,
@@ -11,8 +12,18 @@ use super::{
 use crate::{
     failure::Failure,
     misspelt_setting,
-    output::config::{format_default, format_setting},
+    output::{
+        config::{format_default, format_setting},
+        diff::Difference,
+    },
 };
+
+const HISTORY_AGE: &str = "retention.history";
+const HISTORY_REVISIONS: &str = "retention.history_revisions";
+const TICKET_PATTERN: &str = "tickets.pattern";
+const WEIGHT_PREFIX: &str = "rebalance.weight.";
+/// A retention without a unit is in milliseconds. Below one day, its author probably meant days, hours or seconds.
+const PLAUSIBLE_RETENTION_MS_MIN: u64 = 86_400_000;
 
 pub async fn read(client: &Client) -> Result<Config, Failure> {
     Ok(client.get_config(GetConfigRequest {}).await?.message)
@@ -41,6 +52,43 @@ pub(super) fn number_after(config: &Config, step: Option<&Step>, name: &str) -> 
     text.parse().ok()
 }
 
+/// Returns a ticket that the mesh accepts.
+pub(super) fn example_ticket(config: &Config) -> String {
+    let setting = known(config).find(|setting| setting.name == TICKET_PATTERN);
+    let pattern = setting.and_then(|setting| Pattern::parse(&setting.text));
+    pattern.map_or_else(|| "mesh-diff".to_owned(), |pattern| pattern.example())
+}
+
+/// Refuses `retention.history: 90`, which would delete nearly the whole audit trail.
+fn check_retention_unit(name: &str, value: &str) -> Result<(), String> {
+    match value.trim().parse() {
+        Ok(number @ 1..PLAUSIBLE_RETENTION_MS_MIN) if name == HISTORY_AGE => Err(format!(
+            "cannot use `{name}: {number}`: without a unit it means {number} ms, and all older history and audit \
+             records would be deleted. Add the unit that you mean: ms, s, m, h or d"
+        )),
+        Ok(_) | Err(_) => Ok(()),
+    }
+}
+
+/// Returns a warning if a difference lowers a limit of the history.
+pub(super) fn warn_of_shorter_retention(difference: &Difference) -> Option<String> {
+    let Difference { field, before, after } = difference;
+    if field != HISTORY_AGE && field != HISTORY_REVISIONS {
+        return None;
+    }
+
+    let after = after.as_deref()?;
+    let old_limit = before.as_deref().and_then(history_limit).unwrap_or(u128::MAX);
+    (history_limit(after)? < old_limit)
+        .then(|| format!("{field} = {after} permanently deletes all older history and audit"))
+}
+
+/// Returns a limit of the history in revisions or milliseconds, or `None` if it keeps everything.
+fn history_limit(text: &str) -> Option<u128> {
+    let milliseconds = api_input::duration::parse(text).map(|age| age.as_millis());
+    text.parse().or(milliseconds).ok().filter(|limit| *limit > 0)
+}
+
 pub(super) fn plan(
     config: &Config,
     wanted: &Section<String>,
@@ -48,7 +96,10 @@ pub(super) fn plan(
     mistakes: &mut Mistakes,
 ) -> Option<Step> {
     let (before, mut places) = (fields(config), Fields::new());
-    let defaults = Fields::from_iter(known(config).map(|setting| (setting.name.clone(), format_default(setting))));
+    // The mesh lists the weight of a figure or of a third party's scorer only while that is set.
+    let weights = wanted.keys().filter(|name| name.starts_with(WEIGHT_PREFIX));
+    let mut defaults = Fields::from_iter(weights.map(|name| (name.clone(), "0".to_owned())));
+    defaults.extend(known(config).map(|setting| (setting.name.clone(), format_default(setting))));
     let mut after = if args.keep_omitted {
         before.clone()
     } else {
@@ -56,6 +107,9 @@ pub(super) fn plan(
     };
     for (name, entry) in wanted {
         places.insert(name.clone(), entry.place());
+        if let Err(why) = check_retention_unit(name, &entry.value) {
+            mistakes.add(entry.place(), why);
+        }
         match defaults.get(name) {
             Some(default) if *default == entry.value => drop(after.remove(name)),
             Some(_) => drop(after.insert(name.clone(), entry.value.clone())),

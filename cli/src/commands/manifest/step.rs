@@ -7,7 +7,9 @@ use serde::Serialize;
 use super::{Fields, clusters, namespaces, settings};
 use crate::{
     app::App,
+    commands::namespaces::{lease, requests, reshape},
     failure::Failure,
+    history_loss,
     mutation::MutationArgs,
     output::{
         Format,
@@ -27,6 +29,24 @@ pub enum Request {
     Delete(v1::DeleteNamespaceRequest),
 }
 
+impl Request {
+    fn request_rules(&self) -> Option<&v1::RequestRules> {
+        match self {
+            Self::Create(request) => request.requests.as_ref(),
+            Self::Policy(request) => request.requests.as_ref(),
+            Self::Settings(_) | Self::Cluster(_) | Self::Reshape(_) | Self::Delete(_) => None,
+        }
+    }
+
+    fn lease(&self) -> Option<prost_types::Duration> {
+        match self {
+            Self::Create(request) => request.lease,
+            Self::Policy(request) => request.lease,
+            Self::Settings(_) | Self::Cluster(_) | Self::Reshape(_) | Self::Delete(_) => None,
+        }
+    }
+}
+
 /// A change of one record. Its serialized fields are the JSON output.
 #[derive(Serialize)]
 pub struct Step {
@@ -37,6 +57,8 @@ pub struct Step {
     pub differences: Vec<Difference>,
     /// The id of the approval that it waits for.
     pub approval: Option<String>,
+    /// The consequences that its differences do not show, such as deleted history.
+    pub warnings: Vec<String>,
     #[serde(skip)]
     pub request: Request,
     /// The record's ETag when it was compared, or empty if it is new.
@@ -53,6 +75,8 @@ pub struct Step {
 #[derive(Default)]
 pub struct Outcome {
     fields: Fields,
+    /// The warning of the history that the step deletes.
+    history_loss: Option<String>,
     pub etag: String,
     /// The operation that completes the change, if there is one.
     pub operation: String,
@@ -77,6 +101,7 @@ impl Step {
             effect,
             differences: diff::between_fields(before, after),
             approval: None,
+            warnings: Vec::new(),
             request,
             etag: etag.to_owned(),
             before: before.clone(),
@@ -86,7 +111,7 @@ impl Step {
 
     /// Makes a dry run. Its result also removes differences of spelling, such as `60m` and `1h`.
     pub(super) async fn check(&mut self, client: &Client, args: &MutationArgs) -> Result<(), Error> {
-        let after = self
+        let outcome = self
             .send(
                 client,
                 &MutationArgs {
@@ -94,19 +119,48 @@ impl Step {
                     ..args.clone()
                 },
             )
-            .await?
-            .fields;
-        self.differences = diff::between_fields(&self.before, &after);
+            .await?;
+        self.differences = diff::between_fields(&self.before, &outcome.fields);
+        match outcome.history_loss {
+            Some(warning) => self.warnings.push(warning),
+            None => self.warn_of_shorter_retention(),
+        }
         Ok(())
+    }
+
+    /// Warns from the differences alone. The caller may be refused the dry run, or no record may be old enough yet.
+    pub(super) fn warn_of_shorter_retention(&mut self) {
+        if matches!(self.request, Request::Settings(_)) {
+            let warnings = self.differences.iter().filter_map(settings::warn_of_shorter_retention);
+            self.warnings.extend(warnings);
+        }
+    }
+
+    /// Warns of what the step does to a namespace's shards.
+    pub(super) async fn warn_of_shards(&mut self, client: &Client) {
+        match &self.request {
+            Request::Reshape(request) => {
+                // The simulation needs more rights than a comparison does.
+                let moves = reshape::describe_moves(client, request).await;
+                let warning = moves.unwrap_or_else(|_| "its shards move to match the new placement".to_owned());
+                self.warnings.push(warning);
+            }
+            Request::Delete(_) => {
+                let warning = "its shard assignments are deleted, and its keys are no longer served";
+                self.warnings.push(warning.to_owned());
+            }
+            Request::Settings(_) | Request::Cluster(_) | Request::Create(_) | Request::Policy(_) => {}
+        }
     }
 
     /// Sends the request. The mesh refuses it if the record has changed since it was compared.
     pub async fn send(&self, client: &Client, args: &MutationArgs) -> Result<Outcome, Error> {
         let namespace = match self.request.clone() {
             Request::Settings(request) => {
-                let fields = settings::fields(&client.patch_config(self.with(args, request)).await?.message);
+                let config = client.patch_config(self.with(args, request)).await?.message;
                 return Ok(Outcome {
-                    fields,
+                    fields: settings::fields(&config),
+                    history_loss: history_loss::warning(&config),
                     ..Outcome::default()
                 });
             }
@@ -132,8 +186,12 @@ impl Step {
                 });
             }
         };
+        requests::require_support(self.request.request_rules(), &namespace)?;
+        lease::require_support(self.request.lease(), &namespace)?;
+
         Ok(Outcome {
             fields: namespaces::fields(&namespace),
+            history_loss: None,
             etag: namespace.etag,
             operation: namespace.operation,
         })
@@ -167,7 +225,8 @@ impl Step {
         format!("{} cannot be {}: {}{hint}", self.record, self.effect, error.detail())
     }
 
-    /// Prints the record with a status such as "would be created", and the differences. Documents are printed later.
+    /// Prints the record with a status such as "would be created", the differences and the warnings.
+    /// Documents are printed later.
     pub fn print(&self, app: &mut App<'_>, status: &str) -> Result<(), Failure> {
         let record = sanitize(&self.record);
         match app.format() {
@@ -176,8 +235,16 @@ impl Step {
                     "{record} {status}\n{}",
                     diff::render(&self.differences, app.streams.colour)
                 ))?;
+                for warning in &self.warnings {
+                    app.print_line(&format!("  warning: {}", sanitize(warning)))?;
+                }
             }
-            Format::Name => app.print_line(&record)?,
+            Format::Name => {
+                app.print_line(&record)?;
+                for warning in &self.warnings {
+                    app.streams.eprint(&format!("warning: {record}: {}", sanitize(warning)));
+                }
+            }
             Format::Jsonl => app.print(&json::document_line(self)?)?,
             Format::Json | Format::Yaml => {}
         }

@@ -2,10 +2,11 @@
 
 use api_client::Client;
 use proto::v1::{
-    CreateNamespaceRequest, GetNamespaceRequest, ListPeersRequest, Namespace, namespace::Ownership, peer::Status,
+    CreateNamespaceRequest, GetNamespaceRequest, ListPeersRequest, Namespace, RequestRules, namespace::Ownership,
+    peer::Status,
 };
 
-use super::spec::SpecArgs;
+use super::{lease, requests, spec::SpecArgs};
 use crate::{
     app::App,
     failure::Failure,
@@ -21,8 +22,11 @@ pub struct Args {
     /// The namespace's id: [a-z0-9]([a-z0-9._-]{0,62}[a-z0-9])?
     #[arg(value_parser = values::id)]
     id: String,
+    /// Confirm key rules although live peers have not reported theirs: the namespace's id
+    #[arg(long, value_name = "ID", default_value = "", hide_default_value = true)]
+    confirm: String,
     #[command(flatten)]
-    spec: SpecArgs,
+    pub(super) spec: SpecArgs,
     #[command(flatten)]
     wait: WaitArgs,
     #[command(flatten)]
@@ -31,6 +35,8 @@ pub struct Args {
 
 pub async fn run(app: &mut App<'_>, mut args: Args) -> Result<(), Failure> {
     let mut request = args.spec.request(&args.id);
+    request.requests = args.spec.requests.apply_to(RequestRules::default())?;
+    request.confirm.clone_from(&args.confirm);
     if request.shards == 0 && request.service.is_empty() {
         return Err(Failure::usage(
             format!("cannot create namespace {}: it needs --service or --shards", args.id),
@@ -56,12 +62,13 @@ pub async fn run(app: &mut App<'_>, mut args: Args) -> Result<(), Failure> {
     args.spec.rules.require_support(&response.message)
 }
 
-/// Fails if a node of an older release ignored the service or the ownership policy.
+/// Fails if a node of an older release ignored the service, the ownership policy, the lease or the request rules.
 fn require_support(request: &CreateNamespaceRequest, created: &Namespace) -> Result<(), Failure> {
     let lost_service = !request.service.is_empty() && created.service.is_empty();
     let lost_affinity = request.ownership() == Ownership::Affinity && created.ownership() != Ownership::Affinity;
     if !lost_service && !lost_affinity {
-        return Ok(());
+        lease::require_support(request.lease, created)?;
+        return Ok(requests::require_support(request.requests.as_ref(), created)?);
     }
     Err(Failure::usage(
         format!(

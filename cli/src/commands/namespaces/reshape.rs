@@ -95,7 +95,7 @@ pub async fn build_prompt(client: &Client, request: &ReshapeNamespaceRequest) ->
 }
 
 /// Simulates the reshape and describes how many shards would move.
-async fn describe_moves(client: &Client, request: &ReshapeNamespaceRequest) -> Result<String, Failure> {
+pub async fn describe_moves(client: &Client, request: &ReshapeNamespaceRequest) -> Result<String, Failure> {
     let simulate = SimulateShardsRequest {
         namespace: request.id.clone(),
         strategy: request.strategy,

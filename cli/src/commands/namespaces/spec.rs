@@ -1,11 +1,13 @@
 //! The flags that describe a whole namespace. They are also its keys in the files of `mesh apply`.
 
+use std::time::Duration;
+
 use proto::v1::{
     CreateNamespaceRequest,
     namespace::{Elastic, Ownership, Policy, RebalancePolicy, Strategy},
 };
 
-use super::{PolicyArgs, rebalance::RebalanceArgs};
+use super::{PolicyArgs, rebalance::RebalanceArgs, requests::RequestArgs};
 use crate::values;
 
 /// A namespace without its id.
@@ -29,6 +31,10 @@ pub struct SpecArgs {
     /// plane, so a shard may have two for a while. This cannot be changed later [default: exclusive]
     #[arg(long, value_name = "POLICY", value_parser = ownership)]
     ownership: Option<Ownership>,
+    /// The time for which its owners serve without reaching the control plane, 1s to 60s. A lost machine's shards wait as
+    /// long. It needs --service [default: the setting presence.lease]
+    #[arg(long, value_name = "DURATION|default", value_parser = super::lease::parse)]
+    lease: Option<Duration>,
     /// Number of replicas per shard in addition to the owner, 0 to 6
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u32).range(0..=6))]
     replicas: u32,
@@ -48,13 +54,15 @@ pub struct SpecArgs {
     )]
     selector: String,
     #[command(flatten)]
+    pub(super) requests: RequestArgs,
+    #[command(flatten)]
     policy: PolicyArgs,
     #[command(flatten)]
     pub(super) rules: RebalanceArgs,
 }
 
 impl SpecArgs {
-    /// Returns the request that creates this namespace.
+    /// Returns the request that creates this namespace, without its request rules.
     pub fn request(&self, id: &str) -> CreateNamespaceRequest {
         CreateNamespaceRequest {
             id: id.to_owned(),
@@ -69,6 +77,7 @@ impl SpecArgs {
             replicas: self.replicas,
             service: self.service.clone().unwrap_or_default(),
             ownership: self.ownership.unwrap_or_default().into(),
+            lease: self.lease.filter(|lease| !lease.is_zero()).map(values::proto_duration),
             policy: self.policy.apply_to(Policy::default()),
             rebalance: self.rules.apply_to(RebalancePolicy::default()),
             ..CreateNamespaceRequest::default()

@@ -1,15 +1,17 @@
 //! `mesh shards list`
 
 use api_client::{Answer, Client, watch::WatchShards};
-use proto::v1::{ListShardsRequest, ListShardsResponse, WatchShardsRequest, list_shards_request::Sort, shard::Status};
+use proto::v1::{
+    ListShardsRequest, ListShardsResponse, Shard, WatchShardsRequest, list_shards_request::Sort, shard::Status,
+};
 
 use super::loads::LoadColumn;
 use crate::{
     app::App,
     failure::Failure,
     filters,
-    listing::{self, Coverage},
-    output::{Format, distribution},
+    listing::{self, Coverage, ExtraColumn},
+    output::{Format, distribution, serving},
     peers, services, values,
     watching::{self, ListWatch},
 };
@@ -33,7 +35,7 @@ pub struct Args {
     /// Only shards with this status: active, moving, paused or disabled
     #[arg(long, value_name = "STATUS", value_parser = status)]
     status: Option<Status>,
-    /// Only shards that are unserved, uncertain or stopped
+    /// Only shards that are unserved, uncertain or stopped, each with its cause
     #[arg(long, conflicts_with = "watch")]
     not_served: bool,
     /// Only shards whose owner is in this zone: the peer's own field, not a label
@@ -105,10 +107,12 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
             }
         }
     };
+    let reason: [ExtraColumn<'_, Shard>; 2] = [("why", &serving::cause), ("detail", &serving::detail)];
+    let extra: &[_] = if args.not_served { &reason } else { &[] };
     let coverage = match args.summary {
         true => return print_summary(app, &client, list).await,
-        false if app.format() == Format::Wide => list_with_load(app, &client, &args.page, list).await?,
-        false => listing::list_with(app, &args.page, &[], list).await?,
+        false if app.format() == Format::Wide => list_with_load(app, &client, &args.page, extra, list).await?,
+        false => listing::list_with(app, &args.page, extra, list).await?,
     };
     if coverage == Coverage::Empty {
         filters::note_case(app, "--zone", &request.zone)?;
@@ -121,6 +125,7 @@ async fn list_with_load<F>(
     app: &mut App<'_>,
     client: &Client,
     page: &listing::PageArgs,
+    extra: &[ExtraColumn<'_, Shard>],
     list: impl Fn(u32, String) -> F,
 ) -> Result<Coverage, Failure>
 where
@@ -135,7 +140,8 @@ where
             Ok(response)
         }
     };
-    let coverage = listing::list_with(app, page, &[("load", &|shard| column.cell(shard))], fetch).await?;
+    let load: ExtraColumn<'_, Shard> = ("load", &|shard| column.cell(shard));
+    let coverage = listing::list_with(app, page, &[&[load], extra].concat(), fetch).await?;
     if let Some(error) = column.into_error() {
         app.eprint_unless_json(&format!(
             "note: cannot read the load from the leader: {}",
