@@ -16,6 +16,7 @@ pub mod fleet;
 pub mod link;
 pub mod load;
 pub mod mesh;
+pub mod outages;
 pub mod plan;
 pub mod ratios;
 pub mod rebalance;

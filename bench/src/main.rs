@@ -78,11 +78,11 @@ enum Command {
     },
     /// Time the rebalancer's planner on a large shard map, and writes on a running mesh while it plans.
     Rebalance(rebalance::Options),
-    /// Measure planned and emergency failovers, the cost of a passive region, and the accuracy of lag.
+    /// Measure planned and emergency failovers, the services' outages, the cost of a passive region, and the accuracy of lag.
     Regions(regions::Options),
     /// Measure router lookups, a router's start from its file, and many joins at once.
     Service(service::Options),
-    /// Kill, freeze and restart peers of both SDKs, and measure the time until their keys are served again.
+    /// Kill, freeze and restart peers of both SDKs and agents, and measure the time until their keys are served again.
     Recovery(recovery::Options),
     /// Run one peer of `recovery`.
     #[command(hide = true)]

@@ -10,7 +10,10 @@ use std::{
 use clap::{Parser, Subcommand, ValueEnum};
 use meshkit_chaos::{
     plant::{self, Plant, hunt},
-    scenarios::{cluster, rebalance, regions, services},
+    scenarios::{
+        cluster, rebalance, regions,
+        services::{self, cuts, waits},
+    },
     seeds::{self, campaign},
     world::{clock, outcome::Outcome, real_time, report},
 };
@@ -22,7 +25,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 /// Deterministic simulation of a cluster under faults.
 ///
 /// Exit codes: 0 every invariant held · 1 a violation, or the simulation failed · 2 usage error · 3 insufficient
-/// coverage · 4 only the status or `mesh why` missed something, under overlapping faults.
+/// coverage.
 #[derive(Parser)]
 #[command(name = "meshkit-chaos", version)]
 struct Arguments {
@@ -62,6 +65,21 @@ enum Mode {
         seeds: Seeds,
         #[command(flatten)]
         options: services::Options,
+    },
+    /// Cuts one link after the other between peers, nodes, regions and the witness. No owner may stop.
+    Cuts {
+        #[command(flatten)]
+        seeds: Seeds,
+        /// Plays only the cuts whose names contain this text, such as `peers-leader` or `drops-both`.
+        #[arg(long, value_name = "TEXT")]
+        only: Option<String>,
+    },
+    /// Loses machines, a region or leaders, and limits the time until a service is served again.
+    Waits {
+        #[command(flatten)]
+        seeds: Seeds,
+        /// The fault.
+        case: waits::Case,
     },
     /// Runs seeds from 0 with each planted bug until an invariant catches it, and prints the table.
     Plants(PlantsArguments),
@@ -115,6 +133,10 @@ fn main() -> ExitCode {
         }),
         Mode::Regions { seeds, scenario, all } => run_regions(&seeds, scenario, all),
         Mode::Services { seeds, options } => seeds.run(&options.command(), |seed| services::run(seed, options)),
+        Mode::Cuts { seeds, only } => {
+            seeds.run(&cuts::command(only.as_deref()), |seed| cuts::run(seed, only.as_deref()))
+        }
+        Mode::Waits { seeds, case } => seeds.run(&case.command(), |seed| waits::run(seed, case)),
         Mode::Plants(arguments) => run_plants(&arguments),
         Mode::TestedPlants => list_tested_plants(),
         Mode::Campaign(_) if plant.is_some() => Err("cannot run a campaign with a planted bug: use `plants`".into()),

@@ -46,7 +46,15 @@ pub const TESTED: &[Plant] = &[
     Plant::new("load::ranges::reused_number_inherits_no_estimate_or_report", "reused-estimate", "A shard inherits the load of an earlier shard with its number."),
     Plant::new("control::elastic::rules::load_that_swings_around_split_threshold_splits_once", "merge-at-split-threshold", "Shards merge below the load at which they split."),
     Plant::new("elastic::joining::old_process_gets_a_name_only_after_its_elastic_shards_have_moved", "old-peer-takes-range", "A process that does not accept ranges gets an elastic shard by taking a name over."),
-    Plant::new("serving::stories::crash_loop_keeps_its_clock_through_restarts_and_elections", "restarted-outage-clock", "An outage begins anew with each process of its owner."),
+    Plant::new("properties::exclusive_shards_meet_the_contract", "trusted-silence", "An owner counts as serving until it is suspected, however long a leader postpones that."),
+    Plant::new("interruptions::inherited_outage_ends_with_the_last_leader_unless_its_owner_repeats_it", "outlasting-proof", "An outage that a lost leader has stored lasts until the next leader can write."),
+    Plant::new("stories::crash_loop_keeps_its_clock_through_restarts_and_elections", "restarted-outage-clock", "An outage begins anew with each process of its owner."),
+    Plant::new("interruptions::period_lasts_until_every_owner_is_confirmed_and_no_outage_is_young", "endless-unwatched-period", "A new leader never ends the unwatched period, which then excuses every omission."),
+    Plant::new("driver::tests::declared_leases::lease_that_a_passive_cluster_does_not_know_is_not_granted", "unreplicated-lease", "A namespace's longer lease is granted before the passive clusters know it, so it outlasts their pause."),
+    Plant::new("driver::tests::declared_leases::each_service_pauses_for_its_own_lease_or_the_stated_one", "usual-pause", "The pause of leases ignores the leases that namespaces declare."),
+    Plant::new("driver::tests::declared_leases::next_leader_waits_for_a_lease_from_before_it_was_lowered", "forgotten-declared-lease", "Waits ignore the longer lease that a namespace declared before."),
+    Plant::new("driver::tests::declared_leases::new_namespace_gets_no_shards_until_the_longest_pause_has_ended", "creation-in-pause", "A new namespace gets shards while a lost namespace of its name may still be served."),
+    Plant::new("driver::tests::declared_leases::name_passes_to_a_longer_lease_only_once_the_passive_cluster_knows", "reused-name", "A name passes to a service with a longer lease before the passive clusters know it."),
 ];
 
 /// The bugs that a scenario has to catch.

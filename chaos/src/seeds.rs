@@ -15,9 +15,6 @@ use parking_lot::Mutex;
 /// A seed that runs for longer in real time is killed, because a task may loop without advancing simulated time.
 const SEED_TIMEOUT: Duration = Duration::from_secs(1_800);
 
-/// The verdict of a seed in which only the status or `mesh why` missed something, under overlapping faults.
-const STATUS_MISSED: &str = "status missed";
-
 /// Runs this program with `arguments` for `count` seeds from `first`, `jobs` at a time. Calls `on_output` with each output.
 ///
 /// # Errors
@@ -45,7 +42,6 @@ pub fn verdict(output: &Output) -> &'static str {
     match output.status.code() {
         Some(0) => "held",
         Some(3) => "insufficient coverage",
-        Some(4) => STATUS_MISSED,
         Some(1) => "VIOLATED",
         _ => "DIED",
     }

@@ -22,6 +22,7 @@
 pub mod cluster;
 mod error;
 pub mod failover;
+pub mod fault;
 pub mod gates;
 pub mod history;
 pub mod keys;

@@ -14,8 +14,8 @@ use clap::{Parser, Subcommand};
 use harness::Network;
 use meshkit_jepsen_style_tests::{
     Error, failover,
+    fault::Fault,
     history::History,
-    nemesis::Fault,
     operators, ownership,
     record::{Record, Request},
     register_clients, relay, report, run,
@@ -68,7 +68,7 @@ struct Run {
     /// Duration of the faults, in seconds. It is extended until every nemesis has run once.
     #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(0..=86_400))]
     seconds: u64,
-    /// Nemeses that must run, separated by commas. By default, all that this machine can run, except `restore`.
+    /// Nemeses that must run, separated by commas. By default, all that suit this machine and the workloads, except `restore`.
     #[arg(long, value_delimiter = ',')]
     nemeses: Vec<Fault>,
     /// Workloads that must run, separated by commas. By default, all that this machine can run, except `habits`.

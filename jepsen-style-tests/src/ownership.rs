@@ -10,7 +10,7 @@
 //! routers call them.
 //!
 //! In the habits workload, agents with default flags run services that behave like real servers. Their shards split and
-//! merge, and their store checks no tokens.
+//! merge, and their store checks tokens only where no agent can protect the data. `strikes` has its own faults.
 
 pub mod check;
 mod counters;
@@ -18,8 +18,10 @@ mod fleet;
 mod habits;
 mod mover;
 mod peer;
+mod per_key;
 mod resizer;
 pub mod store;
+mod strikes;
 mod truth;
 
 use std::{
@@ -35,8 +37,12 @@ use std::{
 };
 
 use api_client::{Client, shards::shard_of};
-use harness::{Mesh, Running};
-use proto::v1::CreateNamespaceRequest;
+use harness::{Mesh, Network, Running};
+use proto::v1::{
+    CreateNamespaceRequest,
+    namespace::{HandOff, Policy},
+};
+use rand::rngs::StdRng;
 use tokio::{sync::watch, task::JoinSet};
 
 use self::{
@@ -46,11 +52,13 @@ use self::{
     mover::Operator,
     resizer::Resizes,
     store::{Store, Write},
+    strikes::Strike,
     truth::StatusLog,
 };
 use crate::{
     Error, Result,
     error::Doing as _,
+    fault::Fault,
     record::{Outcome, Record, Request},
     workload::{Fork, Members, Setup, Workload},
 };
@@ -147,10 +155,17 @@ fn start(
     for &service in &services {
         let replicas = u32::from(service == peers[0].service);
         let shards = if resizes.is_empty() { SHARDS } else { 0 };
-        tokens.insert(
-            service,
-            create_service(setup, mesh, &client, service, shards, replicas)?,
-        );
+        let overlaps = peers.iter().any(|peer| peer.service == service && peer.overlaps());
+        let request = CreateNamespaceRequest {
+            shards,
+            replicas,
+            policy: overlaps.then(|| Policy {
+                hand_off: HandOff::Overlap.into(),
+                ..Policy::default()
+            }),
+            ..CreateNamespaceRequest::default()
+        };
+        tokens.insert(service, create_service(setup, mesh, &client, service, request)?);
     }
     let path = setup.out.join(format!("{name}.jsonl"));
     let store = Store::create(&path, setup.recorder.now_us())?;
@@ -200,22 +215,19 @@ fn start(
     Ok(Box::new(workload))
 }
 
-/// Creates a service's exclusive namespace, which is elastic if `shards` is 0. Returns the file of its token.
+/// Creates a service's exclusive namespace, which is elastic if `shape` has no shards. Returns the file of its token.
 fn create_service(
     setup: &Setup,
     mesh: &Mesh,
     client: &Client,
     service: &str,
-    shards: u32,
-    replicas: u32,
+    shape: CreateNamespaceRequest,
 ) -> Result<PathBuf> {
     let creating = client.create_namespace(CreateNamespaceRequest {
         id: service.to_owned(),
         service: service.to_owned(),
-        shards,
-        replicas,
         reason: "the ownership workload".to_owned(),
-        ..CreateNamespaceRequest::default()
+        ..shape
     });
     setup.runtime.block_on(creating).doing("creating a namespace")?;
     let path = setup.scratch.join(format!("{service}.jwt"));
@@ -289,8 +301,19 @@ impl Ownership {
         let (count, names) = (self.keys.len(), self.fleet.names(|host| Some(host) != except));
         self.wait(except, within, |writes| {
             let others = writes.iter().filter(|write| names.contains(&write.peer));
-            others.map(|write| &write.key).collect::<BTreeSet<_>>().len() == count
+            let usual = others.filter(|write| !per_key::is_rare(&write.key));
+            usual.map(|write| &write.key).collect::<BTreeSet<_>>().len() == count
         })
+    }
+
+    fn wait_all_served(&mut self, within: Duration) -> Result<()> {
+        in_time(self.wait_served(None, within)?, "every key to be served", within)
+    }
+
+    /// Returns the keys of the services with the hand-off `overlap`.
+    fn overlapping_keys(&self) -> BTreeSet<String> {
+        let peers = self.fleet.peers.iter().filter(|peer| peer.overlaps());
+        peers.flat_map(|peer| keys(peer.service)).collect()
     }
 
     /// Waits until each of these peers has served a key.
@@ -313,8 +336,7 @@ fn in_time(has_happened: bool, what: &str, within: Duration) -> Result<()> {
 
 impl Workload for Ownership {
     fn wait_progress(&mut self, within: Duration) -> Result<()> {
-        let within = within.min(SERVED_WITHIN);
-        in_time(self.wait_served(None, within)?, "every key to be served", within)?;
+        self.wait_all_served(within.min(SERVED_WITHIN))?;
         self.faults += 1;
         if self.faults.is_multiple_of(REDEPLOY_AFTER) {
             let hosts = self.fleet.hosts();
@@ -327,6 +349,12 @@ impl Workload for Ownership {
 
     fn members(&mut self) -> Option<&mut dyn Members> {
         Some(self)
+    }
+
+    fn inject(&mut self, fault: Fault, network: &Network, rng: &mut StdRng) -> Option<Result<String>> {
+        self.fleet.peers[0].habits()?;
+        let journal = self.counters.as_ref()?.journal();
+        Some(Strike::new(self, journal, rng).inject(fault, network))
     }
 
     fn needs_more_faults(&self) -> bool {
@@ -358,6 +386,7 @@ impl Workload for Ownership {
         let expected = Expectations {
             workload: self.name,
             keys: &self.keys,
+            overlapping: &self.overlapping_keys(),
             peers: &self.fleet.names(|_| true),
             healed_us,
             ended_us: self.now_us(),
@@ -366,9 +395,21 @@ impl Workload for Ownership {
         check::check(writes, &expected, record);
         let successes = counters.as_ref().map(Counters::successes).unwrap_or_default();
         let mut gaps = truth::gaps(writes, &successes, &expected);
-        gaps.extend(counters.iter().flat_map(Counters::failures));
+        let mut returns_us = Vec::new();
+        if let Some(counters) = &counters {
+            let journal = counters.journal();
+            returns_us = journal.returns_us();
+            for gap in &mut gaps {
+                gap.must_be_reported &= !journal.is_intended(gap);
+            }
+            // The calls of a rare key are too far apart to show the length of an outage.
+            let failures = counters.failures().into_iter();
+            gaps.extend(failures.filter(|gap| !per_key::is_rare(&gap.key)));
+        }
         let (setup, client) = (&self.fleet.launcher.setup, self.client.borrow().clone());
-        let explained = self.statuses.check(gaps, self.name, setup, &client, record);
+        let explained = self
+            .statuses
+            .check(gaps, &returns_us, self.name, setup, &client, record);
         let (name, exits) = (self.name, self.fleet.exits);
         if exits > 0 {
             record.checked.push(format!(
@@ -382,6 +423,7 @@ impl Workload for Ownership {
             counters.stop_clients();
             stopped = self.fleet.stop();
             counters.excuse_unsaved(&self.fleet.killed_unsaved);
+            habits::check_exits(&self.fleet.exit_statuses, record);
         }
         match counters {
             Some(counters) => counters.finish(record)?,

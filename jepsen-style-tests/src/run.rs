@@ -20,8 +20,9 @@ pub use self::{summary::summary, workloads::Kind};
 use crate::{
     Error, Result,
     cluster::Cluster,
+    fault::Fault,
     history::Recorder,
-    nemesis::{self, DEADLINE, Fault, Nemesis},
+    nemesis::{self, DEADLINE, Nemesis},
     record::{Record, SkippedNemesis, Violation},
     register_clients::Load,
     report,
@@ -117,13 +118,11 @@ fn without_skips(plan: &Plan, programs: &Programs, record: &mut Record) -> Plan 
     .to_vec();
     workloads.retain(|kind| !all_kinds || *kind != Kind::Habits);
     workloads.retain(|kind| can_run(kind.to_string(), all_kinds, kind.missing(plan)));
-    let mut nemeses = match all_faults {
-        true if plan.workloads.contains(&Kind::Habits) => &Fault::KILLS_AND_ELECTIONS,
-        true => Fault::value_variants(),
-        false => &plan.nemeses[..],
-    }
-    .to_vec();
-    nemeses.retain(|fault| !all_faults || *fault != Fault::Restore);
+    let mut nemeses = if all_faults {
+        default_nemeses(&plan.workloads)
+    } else {
+        plan.nemeses.clone()
+    };
     nemeses.retain(|fault| {
         let reason = missing_workload(*fault, &workloads).or_else(|| conflict(*fault, plan, &workloads));
         let reason = reason.map(str::to_owned);
@@ -141,10 +140,28 @@ fn without_skips(plan: &Plan, programs: &Programs, record: &mut Record) -> Plan 
     }
 }
 
+/// Returns the nemeses of a run that names these workloads, and no nemesis.
+fn default_nemeses(workloads: &[Kind]) -> Vec<Fault> {
+    let mut nemeses = Fault::value_variants().to_vec();
+    if workloads.contains(&Kind::Habits) {
+        nemeses.retain(|fault| suits_habits(*fault));
+    } else {
+        nemeses.retain(|fault| *fault != Fault::Restore && !Fault::OF_HABITS.contains(fault));
+    }
+    nemeses
+}
+
+fn suits_habits(fault: Fault) -> bool {
+    Fault::KILLS_AND_ELECTIONS.contains(&fault) || Fault::OF_HABITS.contains(&fault)
+}
+
 /// Returns the reason why a nemesis has no target among these workloads, if it has none.
 fn missing_workload(fault: Fault, workloads: &[Kind]) -> Option<&'static str> {
     if fault.needs_agents() && !workloads.contains(&Kind::Agents) {
         return Some("needs the agents workload");
+    }
+    if Fault::OF_HABITS.contains(&fault) && !workloads.contains(&Kind::Habits) {
+        return Some("needs the habits workload");
     }
     let has_members = workloads.iter().any(|kind| kind.has_members());
     (fault.needs_members() && !has_members).then_some("needs the ownership, the agents or the elastic workload")
@@ -152,7 +169,7 @@ fn missing_workload(fault: Fault, workloads: &[Kind]) -> Option<&'static str> {
 
 /// Returns the reason why a fault cannot be part of this run, if there is one.
 fn conflict(fault: Fault, plan: &Plan, workloads: &[Kind]) -> Option<&'static str> {
-    if workloads.contains(&Kind::Habits) && !Fault::KILLS_AND_ELECTIONS.contains(&fault) {
+    if workloads.contains(&Kind::Habits) && !suits_habits(fault) {
         Some("needs a store that checks tokens, which the habits workload lacks")
     } else if fault != Fault::Restore {
         None
@@ -331,7 +348,11 @@ mod tests {
             (left.nemeses, record)
         };
         let (left, record) = skips(&[]);
-        assert_eq!(left.len() + record.skipped.len(), Fault::value_variants().len() - 1);
+        let only_if_named = [Fault::Restore].len() + Fault::OF_HABITS.len();
+        assert_eq!(
+            left.len() + record.skipped.len(),
+            Fault::value_variants().len() - only_if_named
+        );
         let text = summary(&record);
         for line in [
             "upgrade: none/released",

@@ -12,9 +12,10 @@ use std::{
 };
 
 use harness::{Network, Programs, Running};
+use rand::rngs::StdRng;
 use tokio::runtime::Handle;
 
-use crate::{Result, cluster::Cluster, history::Recorder, record::Record};
+use crate::{Result, cluster::Cluster, fault::Fault, history::Recorder, record::Record};
 
 /// Number of hosts for the member processes of all workloads. Each can have a network namespace.
 pub const MEMBER_HOSTS: usize = 13;
@@ -76,6 +77,11 @@ pub trait Workload {
 
     /// Returns the workload's member processes, if it has any.
     fn members(&mut self) -> Option<&mut dyn Members> {
+        None
+    }
+
+    /// Injects and heals a fault of the workload's own. Returns the proof that it fired, or `None` if it has no such fault.
+    fn inject(&mut self, _fault: Fault, _network: &Network, _rng: &mut StdRng) -> Option<Result<String>> {
         None
     }
 

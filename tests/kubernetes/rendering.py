@@ -1,10 +1,13 @@
 """Renders the chart without a cluster, and validates the result against the strict Kubernetes schemas."""
 
+import shutil
 import subprocess
+import tempfile
 import unittest
+from pathlib import Path
 
 import yaml
-from images import CHART, EXAMPLES, VERSION
+from images import CHART, EXAMPLES, ROOT, VERSION
 from kubernetes_validate.utils import SchemaNotFoundError, ValidationError, latest_version, validate
 
 OLDEST_KUBERNETES = "1.32"
@@ -55,14 +58,18 @@ REFUSALS = {
 }
 
 
-def helm(verb: str, *options: str) -> subprocess.CompletedProcess[str]:
-    return subprocess.run(["helm", verb, CHART, *options], capture_output=True, text=True, timeout=60, check=False)
+def helm(verb: str, *options: str, chart: Path = CHART) -> subprocess.CompletedProcess[str]:
+    return subprocess.run(["helm", verb, chart, *options], capture_output=True, text=True, timeout=60, check=False)
 
 
 def render(*options: str) -> str:
     done = helm("template", "--name-template=meshkit", "--namespace=meshkit", *options)
     assert done.returncode == 0, done.stderr
     return done.stdout
+
+
+def symbolic_links(folder: str, names: list[str]) -> list[str]:
+    return [name for name in names if Path(folder, name).is_symlink()]
 
 
 def validate_all(text: str, version: str) -> set[str]:
@@ -112,6 +119,24 @@ class Chart(unittest.TestCase):
         grant = "system:serviceaccount:meshkit:meshkit-controller"
         self.assertNotIn(grant, render())
         self.assertIn(grant, render("--set", "readOnly.count=0"))
+
+    def test_every_alert_and_dashboard_is_rendered_by_a_tool_that_drops_symbolic_links(self) -> None:
+        with tempfile.TemporaryDirectory() as scratch:
+            copy = shutil.copytree(CHART, Path(scratch, "meshkit"), ignore=symbolic_links)
+            text = helm("template", "--set", "monitoring.rules=true,monitoring.dashboards=true", chart=copy).stdout
+
+        rules = "".join(path.read_text() for path in ROOT.glob("deploy/prometheus/rules/*.yml"))
+        dashboards = list(ROOT.glob("deploy/grafana/dashboards/*.json"))
+        self.assertEqual(text.count("- alert: "), rules.count("- alert: "))
+        self.assertEqual(text.count("grafana_dashboard: "), len(dashboards))
+
+    def test_chart_without_its_files_refuses_to_render_empty_monitoring(self) -> None:
+        with tempfile.TemporaryDirectory() as scratch:
+            copy = shutil.copytree(CHART, Path(scratch, "meshkit"), ignore=shutil.ignore_patterns("files"))
+            for part in ("rules", "dashboards"):
+                done = helm("template", "--set", f"monitoring.{part}=true", chart=copy)
+                self.assertNotEqual(done.returncode, 0)
+                self.assertIn(f"lacks the folder files/{part}", done.stderr)
 
     def test_openshift_chooses_the_user_ids(self) -> None:
         self.assertIn("10001", render())

@@ -76,10 +76,10 @@ fn page_selects_only_the_steps_that_read_it_whether_committed_or_not() {
     assert_eq!(repository.changed(""), [""; 0]);
 
     repository.edit(PAGE);
-    assert_eq!(repository.changed(""), ["tidy", "docs", "test-node"]);
+    assert_eq!(repository.changed(""), ["tidy", "docs", "test-api-manual", "test-node"]);
 
     repository.commit();
-    assert_eq!(repository.changed(""), ["tidy", "docs", "test-node"]);
+    assert_eq!(repository.changed(""), ["tidy", "docs", "test-api-manual", "test-node"]);
     assert_eq!(repository.changed("HEAD"), [""; 0]);
 }
 

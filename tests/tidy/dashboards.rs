@@ -1,4 +1,4 @@
-//! Every Grafana panel is described, stays within one mesh, and reads only documented metrics and labels.
+//! Every Grafana panel is described, stays within one scrape job, and reads only documented metrics and labels.
 
 use std::process::Command;
 
@@ -36,8 +36,9 @@ fn panel_faults(panel: &Value, variables: &[Value], metrics: &Metrics) -> Vec<St
         faults.extend(unknown.iter().map(|name| format!("reads the unknown {name}")));
         let selectors = expression.matches("meshkit_").count() + expression.matches("up{").count();
         let selectors = selectors - expression.matches("_up{").count();
-        if selectors != expression.matches(r#"{job="$mesh""#).count() {
-            faults.push("has a selector that is not limited to one mesh".to_owned());
+        let limited: usize = expression.split("meshkit_").map(limited_selectors).sum();
+        if selectors != limited {
+            faults.push("has a selector that is not limited to its scrape job".to_owned());
         }
         for rest in expression.split('$').skip(1).filter(|rest| !rest.starts_with("__")) {
             let name = rest.split('"').next().unwrap();
@@ -47,6 +48,14 @@ fn panel_faults(panel: &Value, variables: &[Value], metrics: &Metrics) -> Vec<St
         }
     }
     faults
+}
+
+/// Counts the selectors that name their job, in the part of a query that follows a `meshkit_`.
+///
+/// Links between dashboards pass variables on by name, so the agents' job and the nodes' job must not share one.
+fn limited_selectors(part: &str) -> usize {
+    let variable = if part.starts_with("agent_") { "agents" } else { "mesh" };
+    part.matches(&format!(r#"{{job="${variable}""#)).count()
 }
 
 #[test]
@@ -60,7 +69,7 @@ fn faulty_panels_are_found() {
             File::new("deploy/grafana/dashboards/a.json", &dashboard.to_string()),
             File::new(
                 "docs/reference/metrics.md",
-                "| `meshkit_disk` | gauge | | Free space | |",
+                "| `meshkit_disk` | gauge | | Free space | |\n| `meshkit_agent_streams` | gauge | | Streams | |",
             ),
         ];
         complaints(&files).len()
@@ -69,6 +78,7 @@ fn faulty_panels_are_found() {
     assert_eq!(count("", r#"meshkit_disk{job="$mesh"}"#), 1);
     assert_eq!(count("Disk", r#"meshkit_dusk{job="$mesh"}"#), 1);
     assert_eq!(count("Disk", "meshkit_disk"), 1);
+    assert_eq!(count("Streams", r#"meshkit_agent_streams{job="$mesh"}"#), 1);
     assert_eq!(count("Disk", r#"meshkit_disk{job="$mesh", instance="$node"}"#), 1);
 }
 

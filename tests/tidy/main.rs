@@ -8,6 +8,7 @@ mod alerts;
 mod arrows;
 mod banned;
 mod changed;
+mod chart;
 mod circles;
 mod dashboards;
 mod doc_paths;

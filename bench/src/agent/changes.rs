@@ -23,7 +23,7 @@ use crate::{Error, Result, report::Report, table::median};
 const AGENTS: usize = 3;
 const CLIENTS: usize = 8;
 const KEYS: usize = 4 * SHARDS;
-/// The time between two kills. The crash brake holds shards back after an earlier crash.
+/// The time between two kills. The crash brake blames an earlier crash on the shards that have just moved.
 const REST: Duration = Duration::from_secs(6);
 
 /// The agents of a service, oldest first, and a load balancer's list of their ports.

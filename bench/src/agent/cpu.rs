@@ -10,7 +10,7 @@ use std::{
 use harness::Usage;
 
 use super::{
-    Service, grpc,
+    Agent, Service, grpc,
     http::Connection,
     nginx::{Nginx, Ports},
     websocket::WebSocket,
@@ -22,6 +22,7 @@ const CONCURRENCY: usize = 32;
 const GRPC_CONNECTIONS: usize = 4;
 const WINDOW: Duration = Duration::from_secs(1);
 const RATIO_MAX: f64 = 1.5;
+const AWAKE_RATIO_MAX: f64 = 1.1;
 
 /// One kind of traffic.
 pub(super) struct Workload {
@@ -62,7 +63,7 @@ struct Chain<'a>(Ports, &'a [u32]);
 pub(super) fn measure(service: &Service, workload: &Workload, rounds: u16, report: &mut Report) -> Result<()> {
     let agent = service.start_owner()?;
     // A proxy forwards with the agent's code, and no shard can move to it during the measurement.
-    let proxy = service.start(&format!("proxy --namespace {}", service.name), 0)?;
+    let proxy = service.start(&format!("proxy --namespace {}", service.name), None)?;
     let inner = Nginx::start(&service.folder, Ports::single(agent.upstream), CONCURRENCY)?;
     let outer = Nginx::start(&service.folder, inner.ports, CONCURRENCY)?;
     let own = [agent.process.pid(), proxy.process.pid()];
@@ -77,20 +78,49 @@ pub(super) fn measure(service: &Service, workload: &Workload, rounds: u16, repor
         ];
         let mut samples = Vec::new();
         for _ in 0..rounds {
-            let (own, theirs) = (workload.cost_us(&chains[0])?, workload.cost_us(&chains[1])?);
-            samples.push([own, theirs, own / theirs]);
+            samples.push([workload.cost_us(&chains[0])?, workload.cost_us(&chains[1])?]);
         }
-        let column = |index: usize| samples.iter().map(move |sample| sample[index]);
-        let [own, theirs, ratio] = [0, 1, 2].map(|index| median(column(index)).unwrap_or(f64::NAN));
-        let (least, most) = (column(2).fold(ratio, f64::min), column(2).fold(ratio, f64::max));
-        report.check(
-            &format!("CPU per {kind}{}: agent, nginx", workload.operation),
-            format!("{own:.1} µs, {theirs:.1} µs: {ratio:.2} × (rounds: {least:.2}–{most:.2})"),
-            &format!("≤ {RATIO_MAX} ×"),
-            ratio <= RATIO_MAX,
-        );
+        let figure = format!("CPU per {kind}{}: agent, nginx", workload.operation);
+        report_ratio(report, &figure, &samples, RATIO_MAX);
     }
     Ok(())
+}
+
+/// Compares requests to awake keys with those to one shared service. Both agents get the same keys.
+pub(super) fn measure_awake_keys(per_key: &Agent, shared: &Agent, rounds: u16, report: &mut Report) -> Result<()> {
+    let workload = Workload {
+        client: |ports, number, end| {
+            let mut connection = Connection::open(ports.http)?;
+            let path = format!("/id/customer-{}", number % 4);
+            repeat_until(end, |_| connection.get(&path).map(drop))
+        },
+        ..HTTP
+    };
+    let cost_us = |agent: &Agent| workload.cost_us(&Chain(Ports::single(agent.port), &[agent.process.pid()]));
+    cost_us(per_key)?;
+
+    let mut samples = Vec::new();
+    for _ in 0..rounds {
+        samples.push([cost_us(per_key)?, cost_us(shared)?]);
+    }
+    let figure = "CPU per request to an awake key, and under `--cache none`";
+    report_ratio(report, figure, &samples, AWAKE_RATIO_MAX);
+    Ok(())
+}
+
+/// Each sample has the CPU time of the measured side, and that of the other.
+fn report_ratio(report: &mut Report, figure: &str, samples: &[[f64; 2]], limit: f64) {
+    let [own, theirs] = [0, 1].map(|side| median(samples.iter().map(|sample| sample[side])).unwrap_or(f64::NAN));
+    let ratios = samples.iter().map(|[own, theirs]| own / theirs);
+    let ratio = median(ratios.clone()).unwrap_or(f64::NAN);
+    let least = ratios.clone().fold(ratio, f64::min);
+    let most = ratios.fold(ratio, f64::max);
+    report.check(
+        figure,
+        format!("{own:.1} µs, {theirs:.1} µs: {ratio:.2} × (rounds: {least:.2}–{most:.2})"),
+        &format!("≤ {limit} ×"),
+        ratio <= limit,
+    );
 }
 
 impl Workload {

@@ -67,7 +67,7 @@ impl Connection {
     /// Reads a body, and returns its first bytes.
     pub fn read_body(&mut self, head: &Head) -> io::Result<String> {
         let (mut body, mut start) = ((&mut self.0).take(head.length), String::new());
-        (&mut body).take(8_192).read_to_string(&mut start)?;
+        (&mut body).take(65_536).read_to_string(&mut start)?;
         if body.limit() > 0 && body.limit() != io::copy(&mut body, &mut io::sink())? {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
@@ -91,6 +91,6 @@ impl Connection {
 }
 
 /// Sends one request on a new connection.
-pub(super) fn get(port: u16, path: &str) -> io::Result<String> {
+pub(crate) fn get(port: u16, path: &str) -> io::Result<String> {
     Connection::open(port)?.get(path)
 }

@@ -20,11 +20,8 @@ const HELD: usize = 10_000;
 pub(super) fn measure(service: &Service, report: &mut Report) -> Result<()> {
     let agent = service.start_owner()?;
     let pid = agent.process.pid();
-    let keeper = status_field(get(agent.upstream, "/")?.parse().unwrap_or(0), "PPid:")?;
-    // The keeper shares the program's pages with the agent.
-    let keepers_own = status_field(u32::try_from(keeper).unwrap_or(0), "RssAnon:")? * 1_024;
-    let at_rest = mebibytes(Usage::of(&[pid])?.rss_bytes + keepers_own);
-    check_memory(report, "memory at rest, with the keeper", at_rest);
+    let at_rest = mebibytes(Usage::of(&[pid])?.rss_bytes + private_bytes(&helpers(pid)?)?);
+    check_memory(report, "memory at rest, with the keeper and the spawner", at_rest);
 
     let mut connection = Connection::open(agent.port)?;
     connection.get("/large/key")?;
@@ -70,14 +67,14 @@ fn open_sockets(proxies: [(u32, u16); 2]) -> Result<(f64, f64)> {
 
 /// Fills a proxy of a namespace without owners with held requests.
 pub(super) fn measure_held(service: &Service, report: &mut Report) -> Result<()> {
-    let proxy = service.start(&format!("proxy --namespace {} --hold 2m", service.name), 0)?;
+    let proxy = service.start(&format!("proxy --namespace {} --hold 2m", service.name), None)?;
     let hold = |number| {
         let mut connection = Connection::open(proxy.port)?;
         connection.ask(&format!("/id/{number}"), 0).map(|()| connection)
     };
     let held = (0..HELD).map(hold).collect::<io::Result<Vec<_>>>()?;
     wait_until(PATIENCE, "held requests", || {
-        get(proxy.admin, "/metrics").is_ok_and(|metrics| waiting_requests(&metrics) == Some(HELD))
+        get(proxy.admin, "/metrics").is_ok_and(|metrics| gauge(&metrics, "waiting_requests") == Some(HELD))
     })?;
     let memory = mebibytes(Usage::of(&[proxy.process.pid()])?.rss_bytes);
     report.note("memory with 10,000 held requests", format!("{memory:.0} MiB"));
@@ -92,10 +89,10 @@ pub(super) fn measure_held(service: &Service, report: &mut Report) -> Result<()>
     Ok(())
 }
 
-/// Returns the agent's gauge of waiting requests, whatever labels it has.
-fn waiting_requests(metrics: &str) -> Option<usize> {
-    let mut lines = metrics.lines();
-    let series = lines.find(|line| line.starts_with("meshkit_agent_waiting_requests"))?;
+/// Returns a gauge of an agent, whatever labels it has.
+pub(super) fn gauge(metrics: &str, name: &str) -> Option<usize> {
+    let start = format!("meshkit_agent_{name}");
+    let series = metrics.lines().find(|line| line.starts_with(&start))?;
     series.rsplit(' ').next()?.parse().ok()
 }
 
@@ -108,15 +105,37 @@ fn check_memory(report: &mut Report, figure: &str, size: f64) {
     );
 }
 
-/// Returns a number of `/proc/PID/status`.
+/// Lists an agent's keepers and its spawner.
+pub(super) fn helpers(agent: u32) -> Result<Vec<u32>> {
+    let is_helper = |pid: &u32| {
+        let line = fs::read_to_string(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+        (line.starts_with("mesh\0keeper\0") || line.starts_with("mesh\0spawner\0"))
+            && status_field(*pid, "PPid:").is_ok_and(|parent| parent == u64::from(agent))
+    };
+    let entries = fs::read_dir("/proc")?.flatten();
+    let pids = entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok());
+    Ok(pids.filter(is_helper).collect())
+}
+
+/// Returns the memory of processes apart from their program's file, with their page tables. A shared page counts once.
+pub(super) fn private_bytes(pids: &[u32]) -> Result<u64> {
+    let of_one = |pid: &u32| Ok(field(*pid, "smaps_rollup", "Pss_Anon:")? + status_field(*pid, "VmPTE:")?);
+    Ok(pids.iter().map(of_one).sum::<Result<u64>>()? * 1_024)
+}
+
 fn status_field(pid: u32, name: &str) -> Result<u64> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
+    field(pid, "status", name)
+}
+
+/// Returns a number from a file in `/proc/PID`.
+fn field(pid: u32, file: &str, name: &str) -> Result<u64> {
+    let status = fs::read_to_string(format!("/proc/{pid}/{file}"))?;
     let value = status
         .lines()
         .find_map(|line| line.strip_prefix(name)?.split_whitespace().next()?.parse().ok());
     value.ok_or_else(|| Error::Invalid(format!("process {pid} has no {name}")))
 }
 
-fn mebibytes(bytes: u64) -> f64 {
+pub(super) fn mebibytes(bytes: u64) -> f64 {
     bytes as f64 / f64::from(1 << 20)
 }

@@ -3,9 +3,10 @@
 pub(crate) mod changes;
 mod cpu;
 mod grpc;
-mod http;
+pub(crate) mod http;
 mod memory;
 mod nginx;
+mod per_key;
 pub mod service;
 mod websocket;
 
@@ -42,6 +43,8 @@ enum Part {
     Restarts,
     /// Recovery from kills of a service.
     Kills,
+    /// Starts, memory and CPU time with a process for each key.
+    PerKey,
 }
 
 /// The measurements and their sizes.
@@ -59,6 +62,9 @@ pub struct Options {
     /// Kills of a service.
     #[arg(long, default_value_t = 11, value_parser = clap::value_parser!(u16).range(1..=1_000))]
     kills: u16,
+    /// Keys that are awake together, with a process for each key. Twenty times as many then wake once.
+    #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u16).range(1..=4_000))]
+    keys: u16,
 }
 
 /// Measures on three nodes. The agents and failure detection have their default settings.
@@ -87,6 +93,7 @@ pub fn run(options: &Options, progress: impl Fn(&str)) -> Result<Report> {
             }
             Part::Restarts => changes::restart(&service("restarts")?, options.restarts, report)?,
             Part::Kills => changes::kill(&service("kills")?, options.kills, report)?,
+            Part::PerKey => per_key::measure(&mesh, options, report)?,
         }
     }
     Ok(report)
@@ -97,7 +104,7 @@ pub(crate) struct Service {
     programs: Programs,
     context: PathBuf,
     token: String,
-    name: &'static str,
+    name: String,
     /// The agents' `--cache`.
     cache: &'static str,
     /// Holds the counters, logs and exit proofs.
@@ -105,16 +112,21 @@ pub(crate) struct Service {
 }
 
 /// The process of an agent or a proxy. Dropping it kills it and its service.
-struct Agent {
-    process: Running,
-    port: u16,
+pub(crate) struct Agent {
+    pub process: Running,
+    pub port: u16,
     admin: u16,
-    upstream: u16,
+    pub upstream: u16,
 }
 
 impl Service {
-    pub fn create(mesh: &Mesh, name: &'static str) -> Result<Self> {
-        let create = format!("namespaces create {name} --service {name} --shards {SHARDS} --yes");
+    pub fn create(mesh: &Mesh, name: &str) -> Result<Self> {
+        Self::create_with(mesh, name, &format!("--shards {SHARDS}"))
+    }
+
+    /// Creates the namespace with these flags of `mesh namespaces create`.
+    pub fn create_with(mesh: &Mesh, name: &str, flags: &str) -> Result<Self> {
+        let create = format!("namespaces create {name} --service {name} {flags} --yes");
         mesh.mesh(create.split(' ')).ok()?;
         let folder = mesh.scratch().join(name);
         fs::create_dir(&folder)?;
@@ -122,7 +134,7 @@ impl Service {
             programs: mesh.programs().clone(),
             context: mesh.context("read"),
             token: mesh.service_token(name)?,
-            name,
+            name: name.to_owned(),
             cache: "none",
             folder,
         })
@@ -132,13 +144,15 @@ impl Service {
         Self { cache, ..self }
     }
 
-    fn start_agent(&self) -> Result<Agent> {
+    pub fn start_agent(&self) -> Result<Agent> {
         let upstream = free_port()?;
         let flags = format!(
             "agent --service {} --cache {} --upstream 127.0.0.1:{upstream}",
             self.name, self.cache
         );
-        self.start(&flags, upstream)
+        let mut agent = self.start(&flags, Some(&upstream.to_string()))?;
+        agent.upstream = upstream;
+        Ok(agent)
     }
 
     /// Starts the first agent, and waits until it serves keys.
@@ -148,8 +162,8 @@ impl Service {
         Ok(agent)
     }
 
-    /// Runs `mesh` with a subcommand and its flags, until it is ready. With the `upstream` 0, it has no service.
-    fn start(&self, flags: &str, upstream: u16) -> Result<Agent> {
+    /// Runs `mesh` with a subcommand and its flags, until it is ready. An agent's service listens on `service_port`.
+    fn start(&self, flags: &str, service_port: Option<&str>) -> Result<Agent> {
         let (port, admin) = (free_port()?, free_port()?);
         let mut command = self.programs.command("mesh");
         command
@@ -158,9 +172,9 @@ impl Service {
             .env("MESH_TOKEN", &self.token)
             .env("MESH_RUN_DIR", self.folder.join("run"))
             .stderr(File::create(self.folder.join(format!("{port}.log")))?);
-        if upstream != 0 {
+        if let Some(port) = service_port {
             command.arg("--").arg(std::env::current_exe()?);
-            command.args(["agent-service", &upstream.to_string()]).arg(&self.folder);
+            command.args(["agent-service", port]).arg(&self.folder);
         }
         let process = Running::start(command)?;
         wait_until(PATIENCE, "a ready agent", || http::get(admin, "/readyz").is_ok())?;
@@ -168,7 +182,7 @@ impl Service {
             process,
             port,
             admin,
-            upstream,
+            upstream: 0,
         })
     }
 }

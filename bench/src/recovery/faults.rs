@@ -8,7 +8,7 @@ use tokio::time::sleep;
 use super::fleet::{CrashingPeers, NODES, PATIENCE, PEERS, PEERS_MAX};
 use crate::Result;
 
-/// The time between two faults. The crash brake holds shards back after an earlier crash.
+/// The time between two faults. The crash brake blames an earlier crash on the shards that have just moved.
 const REST: Duration = Duration::from_secs(6);
 const PAUSE: Duration = Duration::from_secs(2);
 

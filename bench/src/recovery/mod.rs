@@ -7,13 +7,18 @@ pub mod peer;
 use std::time::Duration;
 
 use harness::{Mesh, Network};
+use tokio::runtime::Runtime;
 
 use self::{
     faults::{Fault, Tally},
     fleet::{CrashingPeers, NODES, PEERS_MAX, Sdk},
     peer::Terms,
 };
-use crate::{Error, Result, report::Report};
+use crate::{
+    Error, Result,
+    outages::{self, cases::IN_ONE_REGION},
+    report::Report,
+};
 
 /// A key that crashes its owner may end this many of 20 peers in a minute.
 const CRASHES_MAX: usize = 4;
@@ -25,11 +30,24 @@ pub struct Options {
     #[arg(long, value_delimiter = ',', default_values = ["rust", "python"])]
     sdks: Vec<Sdk>,
     /// The cases to run; all by default.
-    #[arg(long, value_delimiter = ',', value_parser = CASES.map(|case| case.name))]
+    #[arg(long, value_delimiter = ',', value_parser = case_names())]
     cases: Vec<String>,
-    /// Faults of each kind.
+    /// Faults of each kind for the SDKs' peers.
     #[arg(long, default_value_t = 100, value_parser = clap::value_parser!(u16).range(1..=1_000))]
     rounds: u16,
+    #[command(flatten)]
+    outages: outages::Options,
+}
+
+impl Options {
+    fn has_case(&self, name: &str) -> bool {
+        self.cases.is_empty() || self.cases.iter().any(|chosen| chosen == name)
+    }
+}
+
+fn case_names() -> Vec<&'static str> {
+    let under_agents = IN_ONE_REGION.iter().map(|case| case.name);
+    CASES.iter().map(|case| case.name).chain(under_agents).collect()
 }
 
 /// One kind of fault, for peers with certain terms.
@@ -76,7 +94,8 @@ const CASES: [Case; 14] = [
     case("poison", Fault::Poison, DEFAULT, 0),
 ];
 
-/// Measures each case on three nodes, with five peers of 100 shards each. Failure detection has its default settings.
+/// Measures each case on three nodes: first those of the SDKs' peers, then those under agents. Failure
+/// detection has its default settings.
 ///
 /// # Errors
 /// There are no namespaces, a mesh or a peer does not start, or keys stay unserved for a minute.
@@ -86,17 +105,29 @@ pub fn run(options: &Options, progress: impl Fn(&str)) -> Result<Report> {
     }
     // The namespaces' own folder is in memory, where an fsync costs nothing.
     tempfile::env::override_temp_dir("/tmp".as_ref()).ok();
-    let runtime = tokio::runtime::Runtime::new().map_err(Error::Runtime)?;
+    let runtime = Runtime::new().map_err(Error::Runtime)?;
+    let mut report = Report::default();
+    if CASES.iter().any(|case| options.has_case(case.name)) {
+        measure_sdks(options, &runtime, &mut report, &progress)?;
+    }
+
+    let _entered = runtime.enter();
+    for case in IN_ONE_REGION.iter().filter(|case| options.has_case(case.name)) {
+        progress(case.name);
+        let nodes = harness::Options::default().nodes;
+        outages::measure(case, nodes, options.outages, &mut report).inspect_err(|_| progress(&report.markdown()))?;
+    }
+    Ok(report)
+}
+
+/// Measures the cases of each SDK, with five peers of 100 shards each.
+fn measure_sdks(options: &Options, runtime: &Runtime, report: &mut Report, progress: impl Fn(&str)) -> Result<()> {
     let mut mesh = Mesh::prepare(NODES, Some(Network::create(NODES + PEERS_MAX as u64)?), Vec::new())?;
     mesh.bootstrap()?;
     // Each victim's replacement has to be filled before the next round.
     mesh.mesh("config set rebalance.ramp=0s --yes".split(' ')).ok()?;
-    let mut report = Report::default();
     for sdk in &options.sdks {
-        for case in CASES {
-            if !options.cases.is_empty() && !options.cases.iter().any(|name| name == case.name) {
-                continue;
-            }
+        for case in CASES.into_iter().filter(|case| options.has_case(case.name)) {
             let service = format!("{sdk:?}-{}", case.name).to_lowercase();
             progress(&service);
             let tally = runtime.block_on(async {
@@ -104,10 +135,10 @@ pub fn run(options: &Options, progress: impl Fn(&str)) -> Result<Report> {
                 case.fault.repeat(fleet, options.rounds).await
             })?;
             progress(&format!("{service}: {tally:.2?}"));
-            add_rows(&mut report, &service, case, tally);
+            add_rows(report, &service, case, tally);
         }
     }
-    Ok(report)
+    Ok(())
 }
 
 fn add_rows(report: &mut Report, name: &str, case: Case, mut tally: Tally) {

@@ -16,7 +16,11 @@ use harness::{RegionOptions, Regions};
 use proto::v1;
 use tokio::runtime::{Handle, Runtime};
 
-use crate::{Error, Result, report::Report};
+use crate::{
+    Error, Result,
+    outages::{self, cases},
+    report::Report,
+};
 
 /// Timeout for waits that are not measured.
 const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
@@ -29,6 +33,10 @@ enum Part {
     Emergency,
     /// An automatic failover, while services with a lease of 60 s take requests.
     Automatic,
+    /// The outages of services with different leases, when the active region and some of their machines are lost.
+    Region,
+    /// Those of services with the default lease, in a mesh that has no longer lease.
+    RegionAlone,
     /// The active cluster's processor time per write, with and without a passive.
     Cpu,
     /// The rate at which a passive replays a backlog.
@@ -63,6 +71,8 @@ pub struct Options {
     /// The time between two failovers, and of each round of load. For `lag`, the passive stops four times as long.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u64).range(1..=60))]
     seconds: u64,
+    #[command(flatten)]
+    outages: outages::Options,
 }
 
 impl Options {
@@ -99,6 +109,8 @@ pub fn run(options: &Options, progress: impl Fn(&str)) -> Result<Report> {
             Part::Planned => planned::measure,
             Part::Emergency => emergency::measure,
             Part::Automatic => automatic::measure,
+            Part::Region => measure_region,
+            Part::RegionAlone => measure_region_alone,
             Part::Cpu => cost::measure_cpu,
             Part::Replay => cost::measure_replay,
             Part::Lag => lag::measure,
@@ -107,6 +119,14 @@ pub fn run(options: &Options, progress: impl Fn(&str)) -> Result<Report> {
         measure(options, &mut report).inspect_err(|_| progress(&report.markdown()))?;
     }
     Ok(report)
+}
+
+fn measure_region(options: &Options, report: &mut Report) -> Result<()> {
+    outages::measure(&cases::REGION, options.nodes, options.outages, report)
+}
+
+fn measure_region_alone(options: &Options, report: &mut Report) -> Result<()> {
+    outages::measure(&cases::REGION_ALONE, options.nodes, options.outages, report)
 }
 
 fn call<M: Method>(client: &Client, request: M::Request) -> Result<M::Response> {

@@ -38,7 +38,7 @@ impl Verdict {
         let invariants = violated_invariants(report);
         match exit_code {
             Some(0 | 3) => Self::Held,
-            Some(1 | 4) if !invariants.is_empty() => Self::Violated(invariants),
+            Some(1) if !invariants.is_empty() => Self::Violated(invariants),
             _ => Self::Unjudged,
         }
     }
@@ -160,7 +160,6 @@ mod tests {
         write_findings(&mut report, &[("first", Findings::default()), ("second", failed)], &[]).unwrap();
         let report = String::from_utf8(report).unwrap();
         assert_eq!(Verdict::of(Some(1), &report), violated());
-        assert_eq!(Verdict::of(Some(4), &report), violated());
         assert_eq!(Verdict::of(Some(3), "  GAP: fault did not fire"), Verdict::Held);
         for (exit_code, report) in [(Some(1), ""), (Some(101), report.as_str()), (None, report.as_str())] {
             assert_eq!(Verdict::of(exit_code, report), Verdict::Unjudged);

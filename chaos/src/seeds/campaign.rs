@@ -204,7 +204,7 @@ fn write_totals(out: &mut impl Write, options: &Options, entries: &[Entry]) -> i
     writeln!(out, "\ncode {}\n", options.code)?;
     writeln!(
         out,
-        "| scenario | seeds | held | failed | status missed | minutes |\n|---|---|---|---|---|---|"
+        "| scenario | seeds | held | failed | minutes |\n|---|---|---|---|---|"
     )?;
     let scenarios = Scenario::value_variants().iter().map(|scenario| Some(scenario.name()));
     for name in scenarios.chain([None]) {
@@ -215,17 +215,13 @@ fn write_totals(out: &mut impl Write, options: &Options, entries: &[Entry]) -> i
         };
         let (seeds, held) = (own().count(), own().filter(|entry| entry.has_held()).count());
         let minutes = own().map(|entry| entry.time).sum::<Duration>().as_secs_f64() / 60.0;
-        let failed = own().filter(|entry| entry.has_failed()).count();
-        let missed = seeds - held - failed;
+        let failed = seeds - held;
         let name = name.unwrap_or("all");
-        writeln!(
-            out,
-            "| {name} | {seeds} | {held} | {failed} | {missed} | {minutes:.1} |"
-        )?;
+        writeln!(out, "| {name} | {seeds} | {held} | {failed} | {minutes:.1} |")?;
     }
 
     for entry in entries.iter().filter(|entry| !entry.has_held()) {
         writeln!(out, "{entry}")?;
     }
-    Ok(!entries.iter().any(Entry::has_failed))
+    Ok(entries.iter().all(Entry::has_held))
 }

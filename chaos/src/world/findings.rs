@@ -14,16 +14,9 @@ pub struct Findings {
     pub violations: Vec<String>,
     /// Number of further violations.
     pub suppressed: usize,
-    /// Number of the violations that are only a miss of the status or of `mesh why` under overlapping faults.
-    pub status_misses: usize,
 }
 
 impl Findings {
-    /// Returns the number of all violations.
-    pub(crate) fn count(&self) -> usize {
-        self.violations.len() + self.suppressed
-    }
-
     /// Counts one check, and records a violation unless `holds`.
     pub(crate) fn check(&mut self, holds: bool, describe: impl FnOnce() -> String) {
         self.checked += 1;
@@ -45,6 +38,5 @@ pub(crate) fn one_owner(seen: &Observations) -> Findings {
         checked: count(seen.starts),
         violations: seen.told.iter().map(|violation| format!("{violation:?}")).collect(),
         suppressed: count(seen.violations).saturating_sub(seen.told.len()),
-        status_misses: 0,
     }
 }

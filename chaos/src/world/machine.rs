@@ -112,6 +112,13 @@ impl Instruments {
     }
 }
 
+/// A copy of a machine's disks, as a power loss would have left them.
+pub(crate) struct DiskSnapshot {
+    log: Disk,
+    state: Disk,
+    incarnation: Incarnation,
+}
+
 pub(crate) struct Machine {
     pub host: Host,
     /// The cluster of its node. Until a restore, that is the name of the host's region.
@@ -185,6 +192,7 @@ impl Machine {
                     clock: self.clock.clone(),
                     store: self.witness_file.clone(),
                     attestation: Default::default(),
+                    credentials: None,
                 };
                 let serving = node::running::witness::serve(env, std::future::pending());
                 serving.map(|end| format!("{end:?}")).boxed()
@@ -219,6 +227,24 @@ impl Machine {
         self.log.replace();
         self.state.replace();
         (self.incarnation.directory, self.incarnation.boots) = (self.rng.random(), 0);
+    }
+
+    pub fn snapshot(&self) -> DiskSnapshot {
+        let [log, state] = [self.log.fork(), self.state.fork()];
+        log.power_loss(|_| 0);
+        state.power_loss(|_| 0);
+        DiskSnapshot {
+            log,
+            state,
+            incarnation: self.incarnation,
+        }
+    }
+
+    /// Puts a snapshot in the place of both disks. The machine must be off.
+    pub fn roll_back(&mut self, snapshot: DiskSnapshot) {
+        self.log = snapshot.log;
+        self.state = snapshot.state;
+        self.incarnation = snapshot.incarnation;
     }
 
     /// Cuts the power. `tear` damages the log's unsynced tail. Returns the number of writes that are lost.
@@ -276,6 +302,7 @@ impl Machine {
             auth: Arc::new(authenticator(self.cluster)?),
             alarms: Arc::new(Vec::new),
             certificate_expiry: Arc::new(|| None),
+            credentials: None,
             disk: self.space.clone(),
             inspect: None,
             authorities: Arc::new(Vec::new),

@@ -51,6 +51,8 @@ struct NetworkState {
     pipes: Vec<(Link, Arc<Mutex<Pipe>>)>,
     /// The links that are cut; true once the cut has held traffic back.
     cuts: BTreeMap<Link, bool>,
+    /// The cuts that refuse a connection, instead of dropping its packets.
+    refusals: BTreeSet<Link>,
     unpowered: BTreeSet<Host>,
 }
 
@@ -93,6 +95,7 @@ impl Network {
             listeners: BTreeMap::new(),
             pipes: Vec::new(),
             cuts: BTreeMap::new(),
+            refusals: BTreeSet::new(),
             unpowered: BTreeSet::new(),
         };
         Self {
@@ -142,18 +145,33 @@ impl Network {
         self.state.lock().cuts.entry(link).or_default();
     }
 
+    /// Cuts a link as a firewall that rejects packets does: its connections break, and new ones are refused at once.
+    pub fn refuse(&self, (from, to): Link) {
+        self.cut((from, to));
+        let mut wiring = self.state.lock();
+        wiring.refusals.insert((from, to));
+        for (link, pipe) in &wiring.pipes {
+            if [(from, to), (to, from)].contains(link) {
+                pipe.lock().break_off();
+            }
+        }
+    }
+
     /// Returns true if the link is cut, and the cut has held traffic back.
     pub fn has_blocked(&self, link: Link) -> bool {
         self.state.lock().cuts.get(&link) == Some(&true)
     }
 
     pub fn mend(&self, link: Link) {
-        self.state.lock().cuts.remove(&link);
+        let mut wiring = self.state.lock();
+        wiring.cuts.remove(&link);
+        wiring.refusals.remove(&link);
     }
 
     /// Heals all cuts and impairments. Returns the number of cuts that held traffic back.
     pub fn heal(&self) -> usize {
         self.impairments.heal_all();
+        self.state.lock().refusals.clear();
         let cuts = std::mem::take(&mut self.state.lock().cuts);
         cuts.into_values().filter(|had_effect| *had_effect).count()
     }
@@ -228,6 +246,9 @@ impl Dialer {
         let round_trip = self.network.state.lock().latency(links[0]) * 2;
         sleep(round_trip).await;
         while !links.iter().all(|link| self.network.state.lock().try_send(*link)) {
+            if self.network.state.lock().refusals.contains(&links[0]) {
+                return Err(io::ErrorKind::ConnectionRefused.into());
+            }
             sleep(SYN_RETRY).await;
         }
         let Binding {

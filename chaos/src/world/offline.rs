@@ -73,7 +73,7 @@ impl<W: Workload> World<W> {
         let own = identity(&machine.config(self.layout, self.tuning))?;
         let ([log, state], wall_ms) = ([&machine.log, &machine.state].map(Disk::open), machine.clock.wall_ms());
         let node = OfflineNode::read(&*log, &*state, &own)?;
-        check_preconditions(&node, &own, |_| false)?;
+        check_preconditions(&node, &own, false, |_| false)?;
         let history = NewHistory::choose(node.mesh(), node.has_other_clusters, lost, wall_ms)?;
         let epoch = node.force_single(&*log, &own, history.request(Origin::default(), timeline, wall_ms))?;
         let (position, uncommitted) = (node.mesh().position(), node.last.saturating_sub(node.committed));

@@ -38,8 +38,6 @@ pub enum Verdict {
     Violated = 1,
     /// Every invariant held, but the run tested too little.
     LowCoverage = 3,
-    /// The only violations are misses of the status or of `mesh why` under overlapping faults.
-    StatusMissed = 4,
 }
 
 /// Describes each count that is below its minimum.
@@ -77,18 +75,12 @@ impl Outcome {
     /// Returns the run's verdict.
     #[must_use]
     pub fn verdict(&self) -> Verdict {
-        let mut findings = self.findings.iter().map(|(_, findings)| findings);
-        let only_status_missed = findings.all(|findings| findings.count() == findings.status_misses);
-        let is_covered = self.gaps().is_empty();
-
-        if self.passed() && is_covered {
-            Verdict::Held
-        } else if self.passed() {
-            Verdict::LowCoverage
-        } else if only_status_missed && is_covered {
-            Verdict::StatusMissed
-        } else {
+        if !self.passed() {
             Verdict::Violated
+        } else if self.gaps().is_empty() {
+            Verdict::Held
+        } else {
+            Verdict::LowCoverage
         }
     }
 
@@ -135,45 +127,5 @@ impl Outcome {
             )?;
         }
         Ok(())
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Returns the findings of an invariant with this many violations, of which some are misses of the status.
-    fn findings(violations: usize, status_misses: usize) -> (&'static str, Findings) {
-        let findings = Findings {
-            checked: 9,
-            violations: vec![String::new(); violations],
-            suppressed: 0,
-            status_misses,
-        };
-        ("invariant", findings)
-    }
-
-    #[test]
-    fn miss_of_the_status_hides_neither_another_violation_nor_low_coverage() {
-        for (findings, times_fired, expected) in [
-            (vec![findings(0, 0)], 1, Verdict::Held),
-            (vec![findings(0, 0)], 0, Verdict::LowCoverage),
-            (vec![findings(0, 0), findings(2, 2)], 1, Verdict::StatusMissed),
-            (vec![findings(2, 1)], 1, Verdict::Violated),
-            (vec![findings(1, 0), findings(2, 2)], 1, Verdict::Violated),
-            (vec![findings(2, 2)], 0, Verdict::Violated),
-        ] {
-            let outcome = Outcome {
-                seed: 0,
-                command: String::new(),
-                findings,
-                fired: [("kill".to_owned(), times_fired)].into(),
-                shortfalls: Vec::new(),
-                summary: Vec::new(),
-                simulated: Duration::ZERO,
-                record: Record::default(),
-            };
-            assert_eq!(outcome.verdict(), expected, "{:?}", outcome.findings);
-        }
     }
 }

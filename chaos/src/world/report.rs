@@ -26,7 +26,7 @@ pub(crate) fn write_log(out: &mut impl Write, lines: &[Line], trace: bool, faile
 /// Writes each invariant's verdict, and the gaps in coverage.
 pub(crate) fn write_findings(out: &mut impl Write, all: &[(&str, Findings)], gaps: &[String]) -> io::Result<()> {
     for (name, findings) in all {
-        let found = findings.count();
+        let found = findings.violations.len() + findings.suppressed;
         let verdict = if found == 0 { "held" } else { "VIOLATED" };
         writeln!(
             out,

@@ -240,6 +240,12 @@ impl<W: Workload> World<W> {
             .for_each(|process| process.pause = pause);
     }
 
+    /// Sets the time that a write takes on all log disks of a region. `Duration::MAX` makes them hang.
+    pub fn set_write_time(&self, region: Region, time: Duration) {
+        self.log_line(format!("a write in {region} takes {time:?}"));
+        self.machines_of(region).for_each(|machine| machine.log.set_delay(time));
+    }
+
     pub fn cut_one_way(&self, senders: &[Host], receivers: &[Host]) {
         let names = |hosts: &[Host]| hosts.iter().map(Host::to_string).collect::<Vec<_>>().join(" ");
         self.log_line(format!("cut from {} to {}", names(senders), names(receivers)));

@@ -62,6 +62,15 @@ impl Pipe {
         self.in_flight.retain(|(_, segment)| segment.is_none());
     }
 
+    /// Ends the stream at once. The data in flight is lost.
+    pub fn break_off(&mut self) {
+        self.in_flight.clear();
+        self.has_ended = true;
+        if let Some(reader) = self.reader.take() {
+            reader.wake();
+        }
+    }
+
     fn send(&mut self, segment: Option<Vec<u8>>) {
         self.in_flight.push_back((clock::now(), segment));
     }

@@ -100,3 +100,13 @@ fn further_seeds_of_services_hold_with_enough_coverage() {
         trace("services", seed);
     }
 }
+
+#[test]
+fn no_single_cut_stops_an_owner_beside_a_passive_of_one_node() {
+    trace("cuts", 0);
+}
+
+#[test]
+fn no_single_cut_stops_an_owner_beside_a_passive_of_three_nodes() {
+    trace("cuts", 1);
+}

@@ -6,7 +6,7 @@ use harness::{Signal, wait_for, wait_until};
 use rand::{Rng as _, seq::IndexedRandom as _};
 use rustix::process::{Pid, kill_process};
 
-use super::{DEADLINE, Nemesis};
+use super::{DEADLINE, Fault, Nemesis};
 use crate::{
     Error, Result,
     workload::{MEMBER_HOSTS, Members},
@@ -85,6 +85,16 @@ impl Nemesis<'_> {
         let is_gone = |service: &Pid| !Path::new(&format!("/proc/{}", service.as_raw_nonzero())).exists();
         wait_until(DEADLINE, "the end of the services", || services.iter().all(is_gone))?;
         Ok(format!("{} services were killed", services.len()))
+    }
+
+    /// Lets the habits workload inject one of its own faults.
+    pub(super) fn strike_habits(&mut self, fault: Fault) -> Result<String> {
+        let network = self.testbed.mesh().network()?.clone();
+        self.strike("the habits workload".to_owned());
+
+        let mut workloads = self.workloads.iter_mut();
+        let proof = workloads.find_map(|workload| workload.inject(fault, &network, &mut self.rng));
+        proof.unwrap_or_else(|| Err(Error::NoEffect(format!("no workload has the fault {fault}"))))
     }
 
     /// Chooses a host of each workload with members, and records the strike.

@@ -25,6 +25,8 @@ pub struct Expectations<'a> {
     pub workload: &'a str,
     /// All keys.
     pub keys: &'a [String],
+    /// The keys with the hand-off `overlap`, whose new owner starts before the old one stops.
+    pub overlapping: &'a BTreeSet<String>,
     /// All peers. Each must have owned a key.
     pub peers: &'a [String],
     /// The time at which the last fault had ended. Each key must be served after it.
@@ -40,12 +42,11 @@ pub fn check(writes: &[Write], expected: &Expectations<'_>, record: &mut Record)
         let mut claims: Vec<&Write> = writes.iter().filter(|write| write.key == *key).collect();
         late += late_writes(&claims);
         claims.sort_by_key(|claim| claim.granted_us);
-        let violations = [
-            two_owners(&claims),
-            falling_token(&claims),
-            shared_token(&claims),
-            unserved(key, &claims, expected),
-        ];
+        let mut violations = Vec::new();
+        if !expected.overlapping.contains(key) {
+            violations.extend([two_owners(&claims), falling_token(&claims)]);
+        }
+        violations.extend([shared_token(&claims), unserved(key, &claims, expected)]);
         record.violations.extend(violations.into_iter().flatten());
         changes += claims.windows(2).filter(|pair| pair[0].peer != pair[1].peer).count();
         let tenures = tenures(&claims);

@@ -12,8 +12,14 @@ AGENT is the number of the agent's start. The habits are:
 - `saves-at-stop`: saves only in the hook `/stop` and at SIGTERM.
 - `long-polls`: keeps `GET /poll` open until its connection closes.
 - `failing-hooks`: fails some hooks.
+- `shares-lock`: tries one file lock with the service's processes on all other hosts, as if they had one key.
+
+Under `--per-key`, the process tries its key's file lock, and reports its start and its SIGTERM to the store.
+
+An update with `Delay-Us` takes that much longer. An odd one waits before its save, and an even one after it.
 """
 
+import fcntl
 import json
 import os
 import random
@@ -25,6 +31,7 @@ import time
 from contextlib import suppress
 from dataclasses import dataclass, field
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from urllib.parse import unquote
 
 PORT, KEEPS, SOCKET, CLAIMS, PEER, LEASE, AGENT, *HABITS = sys.argv[1:]
 # Most requests outlast a hand-over that does not wait for them.
@@ -34,6 +41,11 @@ SLOW_S = 2.5
 SLOW_ONE_IN = 16
 SAVE_DELAY_S = 0.4
 FAILS_ONE_IN = 40
+# The key of this process under `--per-key`, or else empty.
+OWN_KEY = unquote(os.environ.get("MESH_KEY_IN_URL", ""))
+FENCE = os.environ.get("MESH_FENCE", "")
+# A key's process outlives its SIGTERM by more than the start of Python, so an early successor finds the lock taken.
+EXIT_DELAY_S = 0.4
 
 
 @dataclass
@@ -48,8 +60,11 @@ class Entry:
 
 
 cache: dict[str, Entry] = {}
+# The shards between their hooks `/start` and `/stop`.
+started: set[int] = set()
 lock = threading.RLock()
 claims = os.open(CLAIMS, os.O_WRONLY | os.O_APPEND)
+last_update_us = 0
 
 
 def now_us() -> int:
@@ -63,6 +78,17 @@ def call_store(**message: object) -> int | None:
         store.sendall(json.dumps(message).encode() + b"\n")
         value: int | None = json.loads(store.recv(64))
         return value
+
+
+def report_run(key: str) -> None:
+    """Tries the key's lock. The file stays open, so only the exit of this process releases it."""
+    file = os.open(f"{SOCKET}.{key.replace('/', '.')}.lock", os.O_WRONLY | os.O_CREAT, 0o600)
+    try:
+        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        is_alone = True
+    except BlockingIOError:
+        is_alone = False
+    call_store(run={"key": key, "fence": FENCE, "peer": PEER, "began_us": now_us(), "is_alone": is_alone})
 
 
 def find_entry(key: str, shard: int, token: list[int]) -> Entry:
@@ -108,6 +134,9 @@ def increment(entry: Entry, update: int, work_s: float) -> int | None:
 def work(key: str, shard: int, token: list[int], update: int) -> int | None:
     is_slow = "early-headers" in HABITS and random.randrange(SLOW_ONE_IN) == 0
     work_s = SLOW_S if is_slow else random.uniform(0, REQUEST_S_MAX)
+    if "/rare/" in key:
+        # All rare keys must be served within `--idle`.
+        work_s = 0
     if "key-locks" in HABITS:
         entry = find_entry(key, shard, token)
         with entry.lock:
@@ -120,6 +149,10 @@ def work(key: str, shard: int, token: list[int], update: int) -> int | None:
 def save_and_exit(*_: object) -> None:
     # `timeout` passes the signal on twice, and a second call would interrupt a save.
     signal.signal(signal.SIGTERM, lambda *_: None)
+    if OWN_KEY:
+        at_us = now_us()
+        call_store(stop={"key": OWN_KEY, "fence": FENCE, "at_us": at_us, "quiet_us": at_us - last_update_us})
+        time.sleep(EXIT_DELAY_S)
     with lock:
         for entry in cache.values():
             save(entry)
@@ -170,11 +203,22 @@ class Handler(BaseHTTPRequestHandler):
             return
         if self.path in ("/hooks/start", "/hooks/stop"):
             with lock:
-                for key in [key for key, entry in cache.items() if entry.shard == shard]:
+                # A request that outlasts its shard's stop leaves an entry, whose key may return under another number.
+                started.discard(shard)
+                for key in [key for key, entry in cache.items() if entry.shard not in started]:
                     save(cache.pop(key))
+                if self.path == "/hooks/start":
+                    started.add(shard)
         self.reply(200)
 
     def serve_update(self) -> None:
+        global last_update_us
+        if OWN_KEY and (self.headers["Key"], self.headers["Mesh-Fence"]) != (OWN_KEY, FENCE):
+            # The request is for another process. The checker accepts no 500.
+            self.reply(500)
+            return
+        last_update_us = now_us()
+
         # The agent has claimed the key between the client's time and this one.
         times = {"asked_us": int(self.headers["Sent-Us"]), "granted_us": now_us()}
         key, token = self.headers["Key"], [int(epoch) for epoch in self.headers["Mesh-Token"].split(".")]
@@ -185,7 +229,10 @@ class Handler(BaseHTTPRequestHandler):
             self.send_header("Transfer-Encoding", "chunked")
             self.end_headers()
             self.send_chunk("\n")
+        delay_s = int(self.headers["Delay-Us"]) / 1e6
+        time.sleep(delay_s if update % 2 else 0)
         value = work(key, int(self.headers["Mesh-Shard"]), token, update)
+        time.sleep(0 if update % 2 else delay_s)
         claim = {"peer": PEER, "process": int(AGENT), "lease_s": int(LEASE), "key": key, "token": token}
         os.write(claims, json.dumps({**claim, **times, "written_us": now_us()}).encode() + b"\n")
         if "early-headers" in HABITS:
@@ -200,4 +247,8 @@ class Server(ThreadingHTTPServer):
 
 
 signal.signal(signal.SIGTERM, save_and_exit)
+if OWN_KEY:
+    report_run(OWN_KEY)
+elif "shares-lock" in HABITS:
+    report_run("habits-control/all")
 Server(("127.0.0.1", int(PORT)), Handler).serve_forever()

@@ -4,7 +4,9 @@
 
 mod check;
 mod routed;
+mod runs;
 pub(super) mod server;
+mod struck;
 mod unfenced;
 
 use std::{
@@ -26,6 +28,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
+pub(super) use self::struck::SlowUpdate;
 use super::{
     fleet::{self, MODES, Peer, Program},
     store::machine_time_us,
@@ -66,7 +69,9 @@ struct Update {
 enum Reply {
     /// The counter's new value.
     Value(u64),
-    /// Any status but 200.
+    /// 503, because the key's owner had reached `--max-keys`.
+    NoRoom,
+    /// Any other status but 200.
     Status(u16),
     /// The client could not connect.
     NotSent,
@@ -82,7 +87,7 @@ impl Reply {
         match self {
             Self::Value(_) => Some(Outcome::Served),
             // The service responds with 409 if the store has refused its token.
-            Self::NotSent | Self::Status(409 | 503) => Some(Outcome::Failed),
+            Self::NotSent | Self::NoRoom | Self::Status(409 | 503) => Some(Outcome::Failed),
             Self::Cut | Self::Unknown | Self::Status(502 | 504) => Some(Outcome::Unknown),
             Self::Status(_) => None,
         }
@@ -101,7 +106,10 @@ impl Reply {
             false => body.to_owned(),
         };
         match head.split(' ').nth(1)?.parse().ok()? {
+            // A service that has sent its headers early cannot report the store's refusal in its status.
+            200 if body.trim() == "None" => Some(Self::Status(409)),
             200 => body.strip_suffix('\n')?.trim().parse().ok().map(Self::Value),
+            503 if body.contains("--max-keys") => Some(Self::NoRoom),
             status => Some(Self::Status(status)),
         }
     }
@@ -117,6 +125,19 @@ enum Message {
         update: usize,
         process: u32,
     },
+    Run {
+        run: runs::Run,
+    },
+    Stop {
+        stop: runs::Stop,
+    },
+}
+
+/// The agent whose service received an update, and the time of that.
+#[derive(Debug, Clone, Copy, Serialize)]
+struct Arrival {
+    process: u32,
+    at_us: u64,
 }
 
 /// A service's call to the store. Without a change, it is a read.
@@ -175,23 +196,34 @@ struct History {
     counters: BTreeMap<String, Counter>,
     /// The finished calls of a router. Each of their attempts is an update.
     calls: Vec<routed::RoutedCall>,
-    /// True if the store accepts every token.
-    is_unfenced: bool,
-    /// The agent whose service received each update.
-    arrivals: BTreeMap<usize, u32>,
+    /// The services whose store accepts old tokens.
+    unfenced: BTreeSet<&'static str>,
+    /// The updates that have reached the service of an agent, by index.
+    arrivals: BTreeMap<usize, Arrival>,
+    partitions: Vec<struck::Partition>,
+    disablings: Vec<struck::Disabling>,
     /// The agents that were killed while their services could have unsaved updates.
     killed_unsaved: BTreeSet<u32>,
     /// The keys on which an agent has ended a long poll.
     cut_polls: BTreeSet<String>,
+    /// The processes that have tried the lock of a key.
+    runs: Vec<runs::Run>,
+    stops: Vec<runs::Stop>,
+}
+
+fn service_of(key: &str) -> &str {
+    key.split('/').next().unwrap_or_default()
 }
 
 impl History {
     /// Returns the counter's value after the call, or `None` if it has seen a higher token.
     ///
     /// A read raises the token too. Otherwise the former owner could write between its successor's read and write.
-    fn apply(&mut self, Call { key, token, change }: Call, at_us: u64) -> Option<u64> {
+    fn apply(&mut self, call: Call, at_us: u64) -> Option<u64> {
+        let checks_token = self.checks_token(&call);
+        let Call { key, token, change } = call;
         let counter = self.counters.entry(key).or_default();
-        if token < counter.highest_token && !self.is_unfenced {
+        if token < counter.highest_token && checks_token {
             counter.refusals += 1;
             return None;
         }
@@ -204,7 +236,7 @@ impl History {
 
 /// The history and its clock.
 #[derive(Clone)]
-struct Journal {
+pub(super) struct Journal {
     history: Arc<Mutex<History>>,
     clock: Arc<Recorder>,
 }
@@ -270,6 +302,10 @@ impl Counters {
         }
     }
 
+    pub(super) fn journal(&self) -> Journal {
+        self.journal.clone()
+    }
+
     /// Returns true if the run has done enough to count.
     pub(super) fn is_covered(&self) -> bool {
         let mut record = Record::default();
@@ -293,7 +329,7 @@ impl Counters {
         let failed = history.updates.iter().filter(|update| match update.reply {
             Reply::Value(_) => false,
             Reply::Unknown => update.ended_us - update.began_us > 2 * IMPATIENCE_MS_MAX * 1_000,
-            Reply::Status(_) | Reply::NotSent | Reply::Cut => true,
+            Reply::Status(_) | Reply::NoRoom | Reply::NotSent | Reply::Cut => true,
         });
         failed
             .map(|update| truth::gap(&update.key, update.began_us, update.ended_us, false))
@@ -332,7 +368,16 @@ impl Journal {
         let value = match serde_json::from_str(&line)? {
             Message::Call(call) => self.history.lock().apply(call, self.clock.now_us()),
             Message::Arrival { update, process } => {
-                self.history.lock().arrivals.insert(update, process);
+                let at_us = self.clock.now_us();
+                self.history.lock().arrivals.insert(update, Arrival { process, at_us });
+                None
+            }
+            Message::Run { run } => {
+                self.note_run(run);
+                None
+            }
+            Message::Stop { stop } => {
+                self.note_stop(stop);
                 None
             }
         };
@@ -364,19 +409,29 @@ impl Journal {
 
     /// Sends one update, and records it. If the future is dropped, its reply stays unknown.
     async fn update(&self, key: &str, entry: &str, address: &str, patience: Duration) -> Reply {
+        self.send_update(self.begin_update(key, entry), address, patience, 0)
+            .await
+    }
+
+    /// Records an update that is about to be sent. Returns its index.
+    fn begin_update(&self, key: &str, entry: &str) -> usize {
         let began_us = self.clock.now_us();
-        let index = {
-            let updates = &mut self.history.lock().updates;
-            updates.push(Update {
-                key: key.to_owned(),
-                entry: entry.to_owned(),
-                began_us,
-                ended_us: began_us,
-                reply: Reply::Unknown,
-            });
-            updates.len() - 1
-        };
-        let headers = format!("Key: {key}\r\nUpdate: {index}\r\nSent-Us: {}", machine_time_us());
+        let updates = &mut self.history.lock().updates;
+        updates.push(Update {
+            key: key.to_owned(),
+            entry: entry.to_owned(),
+            began_us,
+            ended_us: began_us,
+            reply: Reply::Unknown,
+        });
+        updates.len() - 1
+    }
+
+    /// Sends an update, and records its reply. The service of an agent takes `delay_us` longer for it.
+    async fn send_update(&self, index: usize, address: &str, patience: Duration, delay_us: u64) -> Reply {
+        let key = self.history.lock().updates[index].key.clone();
+        let sent_us = machine_time_us();
+        let headers = format!("Key: {key}\r\nUpdate: {index}\r\nSent-Us: {sent_us}\r\nDelay-Us: {delay_us}");
         let reply = timeout(patience, send(address, "POST /increment", &headers)).await;
         let update = &mut self.history.lock().updates[index];
         update.ended_us = self.clock.now_us();

@@ -5,15 +5,17 @@ use std::{
     fs::File,
     os::unix::process::ExitStatusExt as _,
     path::PathBuf,
-    process::{ChildStdin, Command, Stdio},
+    process::{ChildStdin, Command, ExitStatus, Stdio},
     time::Duration,
 };
 
 use harness::{Mesh, Running, Signal};
+use serde::Serialize;
 
 use super::{
     ELASTIC,
-    habits::{Habits, PER_SHARD, Saves},
+    habits::{Habits, PER_KEY, PER_SHARD, Saves},
+    per_key,
 };
 use crate::{
     Error, Result,
@@ -50,7 +52,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Mode {
     pub(super) service: &'static str,
-    /// The agent's `--cache`, or [`PER_SHARD`].
+    /// The agent's `--cache`, [`PER_SHARD`] or [`PER_KEY`].
     pub(super) cache: &'static str,
     /// The life of a value in the service's cache.
     pub(super) keeps: &'static str,
@@ -132,6 +134,15 @@ impl Peer {
             Program::Agent { mode, .. } => mode.habits,
             Program::Rust | Program::Python => None,
         }
+    }
+
+    /// Returns true if its namespace has the hand-off `overlap`.
+    pub(super) fn overlaps(&self) -> bool {
+        self.habits().is_some_and(|habits| habits.overlaps)
+    }
+
+    fn saves_late(&self) -> bool {
+        self.habits().is_some_and(|habits| habits.saves != Saves::AtOnce)
     }
 }
 
@@ -247,6 +258,7 @@ impl Launcher {
             Program::Agent { mode, listen, upstream } => {
                 let (service, habits) = (peer.service, mode.habits.unwrap_or_default());
                 let (state, port) = match mode.cache {
+                    PER_KEY => (per_key::flags(), "{port}"),
                     PER_SHARD => ("--per-shard".to_owned(), "{port}"),
                     cache => (format!("--upstream {upstream} --cache {cache}"), split(upstream).1),
                 };
@@ -310,6 +322,14 @@ impl Launcher {
     }
 }
 
+/// Some agents, by the numbers of their starts.
+#[derive(Debug, Default, Serialize)]
+pub(super) struct Agents {
+    pub(super) all: BTreeSet<u32>,
+    /// Those whose services respond before they save.
+    pub(super) saving_late: BTreeSet<u32>,
+}
+
 /// All peers. Dropping it kills them.
 pub(super) struct Fleet {
     pub(super) launcher: Launcher,
@@ -318,6 +338,8 @@ pub(super) struct Fleet {
     processes: Vec<Process>,
     /// Number of processes that exited by themselves, such as after a join that timed out.
     pub(super) exits: usize,
+    /// The peer's name and the exit status of each process that has ended.
+    pub(super) exit_statuses: Vec<(String, ExitStatus)>,
     /// The numbers of the agents that a nemesis has killed, if their services delay saves.
     pub(super) killed_unsaved: BTreeSet<u32>,
 }
@@ -330,6 +352,7 @@ impl Fleet {
             launcher,
             peers,
             exits: 0,
+            exit_statuses: Vec::new(),
             killed_unsaved: BTreeSet::new(),
         })
     }
@@ -345,6 +368,23 @@ impl Fleet {
         peers.map(|peer| peer.name.clone()).collect()
     }
 
+    pub(super) fn agents_on(&self, host: usize) -> Agents {
+        let mut agents = Agents::default();
+        for (peer, process) in self.peers.iter().zip(&self.processes) {
+            if peer.host == host {
+                agents.all.insert(process.number);
+                agents.saving_late.extend(peer.saves_late().then_some(process.number));
+            }
+        }
+        agents
+    }
+
+    /// Returns the peer whose current process has this number.
+    pub(super) fn peer_of(&self, number: u32) -> Option<&Peer> {
+        let index = self.processes.iter().position(|process| process.number == number)?;
+        self.peers.get(index)
+    }
+
     pub(super) fn processes(&mut self, host: usize) -> Vec<&mut Running> {
         let all = self.peers.iter().zip(&mut self.processes);
         all.filter(|(peer, _)| peer.host == host)
@@ -356,8 +396,9 @@ impl Fleet {
     pub(super) fn restart(&mut self, host: usize) -> Result<()> {
         for (peer, process) in self.peers.iter().zip(&mut self.processes) {
             if peer.host == host {
-                let was_killed = process.running.wait(STOP_TIMEOUT)?.signal() == Some(Signal::KILL.as_raw());
-                if was_killed && peer.habits().is_some_and(|habits| habits.saves != Saves::AtOnce) {
+                let status = process.running.wait(STOP_TIMEOUT)?;
+                self.exit_statuses.push((peer.name.clone(), status));
+                if status.signal() == Some(Signal::KILL.as_raw()) && peer.saves_late() {
                     self.killed_unsaved.insert(process.number);
                 }
                 *process = self.launcher.start(peer)?;
@@ -375,8 +416,9 @@ impl Fleet {
     /// Stops all peers gracefully, at the same time.
     pub(super) fn stop(&mut self) -> Result<()> {
         self.hosts().into_iter().try_for_each(|host| self.ask_to_stop(host))?;
-        for process in &mut self.processes {
-            process.running.wait(STOP_TIMEOUT)?;
+        for (peer, process) in self.peers.iter().zip(&mut self.processes) {
+            let status = process.running.wait(STOP_TIMEOUT)?;
+            self.exit_statuses.push((peer.name.clone(), status));
         }
         Ok(())
     }
@@ -396,7 +438,10 @@ impl Fleet {
     /// Restarts every peer that has exited, unless its host is `except`.
     pub(super) fn supervise(&mut self, except: Option<usize>) -> Result<()> {
         for (peer, process) in self.peers.iter().zip(&mut self.processes) {
-            if Some(peer.host) != except && process.running.exit_status()?.is_some() {
+            if Some(peer.host) != except
+                && let Some(status) = process.running.exit_status()?
+            {
+                self.exit_statuses.push((peer.name.clone(), status));
                 self.exits += 1;
                 *process = self.launcher.start(peer)?;
             }

@@ -1,15 +1,25 @@
 //! The habits of real servers, which the seed gives to the services of the habits workload.
 
+use std::{os::unix::process::ExitStatusExt as _, process::ExitStatus};
+
+use harness::Signal;
 use rand::{
-    SeedableRng as _,
+    Rng as _, SeedableRng as _,
     rngs::StdRng,
     seq::{IndexedRandom as _, SliceRandom as _},
 };
 
-use super::fleet::{Mode, mode};
+use super::{
+    fleet::{Mode, mode},
+    per_key,
+};
+use crate::record::{Record, Violation};
 
 /// Stands for `--per-shard` in place of a value of `--cache`.
 pub(super) const PER_SHARD: &str = "per-shard";
+
+/// Stands for `--per-key` in place of a value of `--cache`.
+pub(super) const PER_KEY: &str = "per-key";
 
 const SERVICES: [Mode; 5] = [
     mode("habits-none", "none", "never"),
@@ -21,6 +31,8 @@ const SERVICES: [Mode; 5] = [
 
 /// A service that saves only at `SIGTERM`, which the manual forbids under `--cache none`. The next owner of a shard reads
 /// old values, so this service must lose updates. If it loses none, the run could not have seen a loss.
+///
+/// Its processes on all hosts also want one lock. If none finds it taken, the run could not have seen two processes of a key.
 pub(super) const CONTROL: Mode = Mode {
     habits: Some(Habits {
         early_headers: false,
@@ -28,6 +40,8 @@ pub(super) const CONTROL: Mode = Mode {
         saves: Saves::AtStop,
         long_polls: false,
         wrapper: &[],
+        overlaps: false,
+        shares_lock: true,
     }),
     ..mode("habits-control", "none", "never")
 };
@@ -44,6 +58,9 @@ pub(super) struct Habits {
     pub(super) long_polls: bool,
     /// The words before the service's command.
     pub(super) wrapper: &'static [&'static str],
+    /// True if its namespace has the hand-off `overlap`, and its store checks every token.
+    pub(super) overlaps: bool,
+    shares_lock: bool,
 }
 
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -63,6 +80,7 @@ impl Habits {
             (self.saves == Saves::AfterDelay, "saves-after-delay"),
             (self.saves == Saves::AtStop, "saves-at-stop"),
             (self.long_polls, "long-polls"),
+            (self.shares_lock, "shares-lock"),
         ])
     }
 
@@ -91,8 +109,9 @@ pub(super) fn draw(seed: u64) -> Vec<Mode> {
     let mut rng = StdRng::seed_from_u64(seed);
     loop {
         let mut modes = deal(&mut rng);
+        choose_overlaps(&mut modes, &mut rng);
         if modes.iter().any(is_demanding) {
-            modes.push(CONTROL);
+            modes.extend([deal_per_key(&mut rng), CONTROL]);
             return modes;
         }
     }
@@ -118,10 +137,71 @@ fn deal(rng: &mut StdRng) -> Vec<Mode> {
             },
             long_polls: long_polls[index],
             wrapper: wrapper.copied().unwrap_or_default(),
+            ..Habits::default()
         });
         Mode { habits, ..mode }
     };
     SERVICES.into_iter().enumerate().map(with_habits).collect()
+}
+
+/// Returns the service under `--per-key`. It saves only at `SIGTERM`, so every stop of a key puts updates at risk.
+///
+/// It never gets the hand-off `overlap`, under which a key may have two processes.
+fn deal_per_key(rng: &mut StdRng) -> Mode {
+    let habits = Habits {
+        early_headers: rng.random(),
+        key_locks: rng.random(),
+        saves: Saves::AtStop,
+        long_polls: rng.random(),
+        wrapper: WRAPPERS
+            .get(rng.random_range(0..=WRAPPERS.len()))
+            .copied()
+            .unwrap_or_default(),
+        ..Habits::default()
+    };
+    Mode {
+        habits: Some(habits),
+        ..mode(per_key::SERVICE, PER_KEY, "always")
+    }
+}
+
+/// Gives one or two services the hand-off `overlap`. It protects only a service that saves before it responds.
+///
+/// Under `--cache restart`, each such move would end all work of the old owner's process, so that mode is left out.
+fn choose_overlaps(modes: &mut [Mode], rng: &mut StdRng) {
+    let surviving = modes.iter_mut().filter(|mode| mode.cache != "restart");
+    let mut candidates = Vec::from_iter(surviving.filter_map(|mode| mode.habits.as_mut()));
+    candidates.retain(|habits| habits.saves == Saves::AtOnce);
+    candidates.shuffle(rng);
+
+    for habits in candidates.into_iter().take(rng.random_range(1..=2)) {
+        habits.overlaps = true;
+        // Requests with key locks share their entry's token, so an old one could save under a new one's fence.
+        habits.key_locks = false;
+    }
+}
+
+/// Finds the agents that exited with an error. Only a nemesis sends `SIGKILL` to an agent.
+pub(super) fn check_exits(statuses: &[(String, ExitStatus)], record: &mut Record) {
+    let term = Signal::TERM.as_raw();
+    for (agent, status) in statuses {
+        // The control saves all updates of its life at once, which may take longer than `--drain`.
+        if agent.starts_with(CONTROL.service) {
+            continue;
+        }
+
+        // A process that is still starting has no handler for `SIGTERM` yet. An agent passes its service's code on.
+        let was_starting = status.signal() == Some(term) || status.code() == Some(128 + term);
+        let was_killed = status.signal() == Some(Signal::KILL.as_raw());
+
+        if !status.success() && !was_starting && !was_killed {
+            let problem = format!("{agent} ended with {status}; see its log");
+            record.violations.push(Violation::new("clean exit", problem));
+        }
+    }
+    record
+        .checked
+        .push(format!("habits: {} exits of agents", statuses.len()));
 }
 
 #[cfg(test)]
@@ -133,12 +213,53 @@ mod tests {
         for seed in 0..20 {
             let modes = draw(seed);
             assert!(modes == draw(seed) && modes != draw(seed + 1));
-            let habits = modes.iter().filter_map(|mode| mode.habits);
+            let habits = modes[..SERVICES.len()].iter().filter_map(|mode| mode.habits);
             assert_eq!(habits.filter(|habits| habits.early_headers).count(), 3);
 
             let misconfigured = Vec::from_iter(modes.into_iter().filter(saves_after_its_shards_have_left));
             assert_eq!(misconfigured, [CONTROL]);
         }
+    }
+
+    #[test]
+    fn every_seed_draws_overlap_and_only_for_services_that_save_before_they_respond() {
+        let mut caches = std::collections::BTreeSet::new();
+        for seed in 0..100 {
+            let mut modes = draw(seed);
+            modes.retain(|mode| mode.habits.unwrap().overlaps);
+            assert!(!modes.is_empty());
+            assert!(modes.iter().all(|mode| mode.habits.unwrap().saves == Saves::AtOnce));
+            caches.extend(modes.iter().map(|mode| mode.cache));
+        }
+        assert_eq!(Vec::from_iter(caches), ["hooks", "none", PER_SHARD, "token"]);
+    }
+
+    #[test]
+    fn every_seed_draws_a_service_under_per_key_without_overlap() {
+        for seed in 0..100 {
+            let mode = draw(seed).into_iter().find(|mode| mode.cache == PER_KEY);
+            assert!(!mode.unwrap().habits.unwrap().overlaps);
+        }
+    }
+
+    #[test]
+    fn agent_may_be_killed_but_may_not_exit_with_an_error() {
+        let passes = |raw| {
+            let mut record = Record::default();
+            check_exits(&[("agent".to_owned(), ExitStatus::from_raw(raw))], &mut record);
+            record.passed()
+        };
+        let passes_with_code = |code: i32| passes(code << 8);
+        assert!(passes_with_code(0) && passes_with_code(143) && passes(Signal::KILL.as_raw()));
+        assert!(!passes_with_code(3) && !passes_with_code(137) && !passes(Signal::ABORT.as_raw()));
+    }
+
+    #[test]
+    fn exit_of_the_control_is_not_judged() {
+        let mut record = Record::default();
+        let status = ExitStatus::from_raw(137 << 8);
+        check_exits(&[("habits-control-agent-6".to_owned(), status)], &mut record);
+        assert!(record.passed());
     }
 
     fn saves_after_its_shards_have_left(mode: &Mode) -> bool {

@@ -16,9 +16,9 @@ use super::{check::Expectations, mover::Operator, store::Write};
 use crate::{
     Result,
     error::Doing as _,
+    fault::Fault,
     history::Recorder,
-    nemesis::Fault,
-    record::{Record, Violation},
+    record::{Record, Span, Violation},
     workload::Setup,
 };
 
@@ -58,9 +58,12 @@ impl StatusLog {
     }
 
     /// Asks why each outage happened, and adds the verdicts to the record.
+    ///
+    /// At each of `returns_us`, cut-off agents returned. The rest of that fault is a planned change.
     pub(super) fn check(
         &self,
         gaps: Vec<Gap>,
+        returns_us: &[u64],
         name: &str,
         setup: &Setup,
         client: &Client,
@@ -95,6 +98,9 @@ impl StatusLog {
                 during,
             });
         }
+        accounts
+            .faults
+            .extend(changes_after_returns(&record.faults, returns_us));
         let recorded = accounts.outages().map(|gap| gap.during.end + RECORDED_WITHIN).max();
         std::thread::sleep(recorded.unwrap_or_default().saturating_sub(now));
         let asked = accounts.questions(now).into_iter().try_for_each(|request| {
@@ -112,10 +118,28 @@ impl StatusLog {
             let problems = checks.into_iter().filter_map(|check| check.err()).take(REPORTED_MAX);
             record
                 .violations
-                .extend(problems.map(|problem| Violation::new(rule, problem.text)));
+                .extend(problems.map(|problem| Violation::new(rule, problem)));
         }
         asked
     }
+}
+
+fn changes_after_returns(faults: &[Span], returns_us: &[u64]) -> Vec<Injection> {
+    let mut changes = Vec::new();
+    for &return_us in returns_us {
+        if let Some(fault) = faults
+            .iter()
+            .find(|fault| (fault.from_us..=fault.until_us).contains(&return_us))
+        {
+            changes.push(Injection {
+                name: format!("the planned change of {}", fault.lane),
+                class: FaultClass::HandOver,
+                service: None,
+                during: period(return_us, fault.until_us),
+            });
+        }
+    }
+    changes
 }
 
 /// Returns a key's outages. It asks again wherever a response has left the earlier time out.
@@ -170,4 +194,21 @@ pub(super) fn gap(key: &str, from_us: u64, until_us: u64, must_be_reported: bool
 
 fn period(from_us: u64, until_us: u64) -> Period {
     Duration::from_micros(from_us)..Duration::from_micros(until_us)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn moves_explain_an_outage_of_a_partition_only_from_the_return_on() {
+        let faults = [(10, 20), (30, 60)].map(|(from_us, until_us)| Span {
+            from_us,
+            until_us,
+            ..Span::default()
+        });
+        let changes = changes_after_returns(&faults, &[45]);
+        let changes = Vec::from_iter(changes.into_iter().map(|change| (change.class, change.during)));
+        assert_eq!(changes, [(FaultClass::HandOver, period(45, 60))]);
+    }
 }

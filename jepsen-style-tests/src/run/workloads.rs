@@ -24,8 +24,8 @@ pub enum Kind {
     Agents,
     /// Routers call Rust and Python peers while shards split and merge. Every key must have one owner, and keep its entry.
     Elastic,
-    /// Agents with default flags run services with the habits of real servers, on a store that checks no tokens. It runs
-    /// only if it is named.
+    /// Agents with default flags run services with the habits of real servers, on a store that checks hardly any tokens.
+    /// It runs only if it is named.
     Habits,
 }
 

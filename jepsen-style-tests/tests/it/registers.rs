@@ -7,8 +7,8 @@ use std::{
 };
 
 use meshkit_jepsen_style_tests::{
+    fault::Fault,
     history::{Call, End, Event, History, INITIAL},
-    nemesis::Fault,
     register_clients::{Load, check_history},
     run::{Kind, Plan, run, summary},
 };

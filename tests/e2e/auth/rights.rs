@@ -146,6 +146,7 @@ impl Work {
             "ApprovalService" => &self.approval,
             "RebalanceService" => &self.plan,
             "NamespaceService" => service,
+            _ if method.name == "ReportRequests" => service,
             _ => &peer,
         };
         let mut request = json!({});

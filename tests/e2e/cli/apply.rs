@@ -2,7 +2,16 @@
 
 use std::fs;
 
-use harness::{Mesh, Output, api::records::register, operator::shell::sh, presets::mesh_of_one};
+use harness::{
+    Mesh, Options, Output, SOON,
+    api::records::register,
+    operator::{
+        runbooks::commands_of,
+        shell::{sh, shell},
+    },
+    presets::mesh_of_one,
+    wait_until,
+};
 
 /// A file with every key, exactly as `mesh export` prints it.
 const EXPORT: &str = include_str!("golden/export.yaml");
@@ -83,6 +92,38 @@ fn deleted_lines_reset_their_values_and_only_a_confirmed_prune_deletes() {
 }
 
 #[test]
+fn request_rules_stay_unless_a_file_gives_their_list() {
+    let carts = |rules: &str| format!("namespaces: {{carts: {{service: carts, {rules}}}}}");
+    let mesh = start(&carts("key: 'header:X-Cart', reads: [GET, HEAD]"));
+    for same in ["", "key: ['header:x-cart']", "reads: ['GET:/', HEAD]", "streams: []"] {
+        run(&mesh, &carts(same), "diff", 0);
+    }
+
+    let changed = run(&mesh, &carts("key: ['header:x-cart', 'path:2'], reads: []"), "apply", 0).stdout;
+    let expected = "namespace/carts changed\n  ~ key: header:x-cart -> header:x-cart, path:2\n  - reads: GET, HEAD\n";
+    assert!(changed.starts_with(expected), "{changed}");
+    assert!(
+        mesh.mesh(["namespaces", "get", "carts"])
+            .stdout
+            .contains(" header:x-cart, path:2\n")
+    );
+
+    let refusal = run(&mesh, &carts("\n  reads: [get]"), "apply", 2).stderr;
+    assert!(refusal.contains("mesh.yaml:2: "), "{refusal}");
+}
+
+#[test]
+fn guide_declares_appends_and_changes_request_rules() {
+    let mesh = mesh_of_one();
+    for command in commands_of("operating/shards.md#declare-the-request-rules") {
+        shell(&mesh, &command).ok().unwrap();
+    }
+
+    let expected = "namespaces: {shop: {service: shop, shards: 16, key: 'path:3', reads: [], streams: 'GET:/events'}}";
+    run(&mesh, expected, "diff", 0);
+}
+
+#[test]
 fn error_names_its_file_and_line_and_nothing_is_applied() {
     let mesh = start(SHOP);
     let (before, valid) = (export(&mesh), format!("{SHOP}  added: {{service: added}}\n"));
@@ -96,6 +137,8 @@ fn error_names_its_file_and_line_and_nothing_is_applied() {
         ),
         ("shards: 4", "shards:", 8, "null"),
         ("2160h", "soon", 3, "retention.history"),
+        ("2160h", "90", 3, "without a unit it means 90 ms"),
+        ("2160h", "7776000", 3, "without a unit it means 7776000 ms"),
         ("namespaces:", "namespace:", 4, "unknown field"),
         ("shards: 4", "shards: 8", 8, "`shards` cannot change from 4 to 8"),
         ("movesMax: 2", "movesMax: 0", 9, "cannot use `movesMax`"),
@@ -132,12 +175,55 @@ fn rights_approvals_and_the_audit_trail_hold() {
         corrected.stderr.contains(&format!("reject {}", id.as_str().unwrap())),
         "{corrected:?}"
     );
+    for (line, code) in [("diff", 1), ("apply --dry-run", 0)] {
+        let warnings = run(&mesh, file, line, code).stderr;
+        assert!(
+            warnings.contains("namespace/carts also waits for approval"),
+            "{warnings}"
+        );
+    }
     run(&mesh, file, "apply --reason commit-4f2a --wait --timeout 1s", 7);
     mesh.mesh_as("admin2", ["approvals", "approve", id.as_str().unwrap(), "--yes"])
         .ok()
         .unwrap();
     run(&mesh, file, "diff", 0);
     assert!(mesh.mesh(["audit", "list", "--json"]).stdout.contains("commit-4f2a"));
+}
+
+#[test]
+fn diff_and_dry_run_warn_of_deleted_history_and_moved_shards() {
+    let environment = vec![("MESHKIT_RETENTION__AUDIT_CHECKPOINT_RECORDS".to_owned(), "2".to_owned())];
+    let mesh = Mesh::start(Options { nodes: 1, environment }).unwrap();
+    register(&mesh, "p1");
+    run(&mesh, SHOP, "apply --wait", 0);
+    let harmful = SHOP.replace("2160h", "1ms").replace("replicas: 0", "strategy: ring");
+    let warns_of_history = || {
+        run(&mesh, &harmful, "diff", 1)
+            .stdout
+            .contains("revisions of history and audit (")
+    };
+    wait_until(SOON, "the warning of deleted history", warns_of_history).unwrap();
+
+    let reader = format!("diff --context {}", mesh.context("read").display());
+    let shown = run(&mesh, &harmful, &reader, 1).stdout;
+    assert!(shown.contains("1ms permanently deletes all older history"), "{shown}");
+    let longer = run(&mesh, &SHOP.replace("2160h", "100d"), &reader, 1).stdout;
+    assert!(!longer.contains("warning"), "{longer}");
+    run(&mesh, &SHOP.replace("2160h", "7776000000"), "diff", 0);
+    let later = run(&mesh, &SHOP.replace("2160h", "1h"), "diff", 1).stdout;
+    assert!(later.contains("1h permanently deletes all older history"), "{later}");
+
+    for (line, code) in [
+        ("diff", 1),
+        ("diff --json", 1),
+        ("apply --dry-run --yes", 0),
+        ("apply --yes", 0),
+    ] {
+        let shown = run(&mesh, &harmful, line, code).stdout;
+        for warning in ["retention.history = 1 ms permanently deletes", "of 4 shards would move"] {
+            assert!(shown.contains(warning), "{line}: {shown}");
+        }
+    }
 }
 
 #[test]

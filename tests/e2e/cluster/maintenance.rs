@@ -543,7 +543,7 @@ fn every_node_warns_of_expiring_certificates() {
     }
     // Every node's status shows the warnings of all nodes, each with the node's id.
     for node in mesh.ids() {
-        let shown = mesh.mesh_at(node, ["status"]).unwrap().ok().unwrap().stdout;
+        let shown = mesh.mesh_at(node, ["status"]).unwrap().stdout;
         let warning = |of: u64, what: &str| {
             let begin = format!("{of} ");
             shown
@@ -554,8 +554,12 @@ fn every_node_warns_of_expiring_certificates() {
             warning(leads, "plan to renew it") && warning(other, "renew it now"),
             "{shown}"
         );
-        assert!(shown.contains("healthy, with"), "{shown}");
     }
+    wait_until(SOON, "the leader to see the follower's date", || {
+        let shown = mesh.mesh(["status"]);
+        !shown.success() && shown.stdout.contains("UNHEALTHY: the node certificate of")
+    })
+    .unwrap();
     mesh.stop().unwrap();
 }
 

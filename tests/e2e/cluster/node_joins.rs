@@ -42,6 +42,38 @@ fn grown(token: &Path, more: Value) -> PathBuf {
 }
 
 #[test]
+fn invitation_expires_and_recent_changes_are_listed_after_the_leader_of_an_idle_mesh_dies() {
+    const QUIET: Duration = Duration::from_secs(10);
+    let mut mesh = Mesh::start(Options::default()).unwrap();
+    let token = mesh.scratch().join("token");
+    let invite = [
+        "members",
+        "invite",
+        "4",
+        "--ttl",
+        "8s",
+        "--out",
+        token.to_str().unwrap(),
+    ];
+    mesh.mesh(invite).ok().unwrap();
+
+    thread::sleep(QUIET);
+    mesh.kill(leader(&mesh)).unwrap();
+    leader(&mesh);
+
+    let node = mesh.prepare_node(4, &mesh.scratch().join("late")).unwrap();
+    let (code, said) = joins(&mesh, &node, &token);
+    assert!(
+        code == Some(2) && said.contains("join_token_expired"),
+        "{code:?} {said}"
+    );
+
+    mesh.mesh(["config", "set", "limits.peers=77"]).ok().unwrap();
+    let recent = mesh.mesh(["audit", "list", "--from", "8s"]).ok().unwrap().stdout;
+    assert!(recent.contains("config.set"), "{recent}");
+}
+
+#[test]
 fn join_token_is_valid_once_for_one_node_until_it_expires() {
     let mut mesh = Mesh::start(Options::default()).unwrap();
     let mut place = 0;

@@ -4,6 +4,7 @@ mod keys;
 mod lone;
 mod process;
 mod saved_files;
+mod service_user;
 
 use std::{
     fs,

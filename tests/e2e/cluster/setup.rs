@@ -1,119 +1,14 @@
 //! `meshkit-node setup`, the steps that it prints, and the page on one's own CA.
 
-use std::{
-    fs,
-    os::unix::fs::PermissionsExt,
-    path::{Path, PathBuf},
-    process::{Command, Stdio},
-};
+mod runbooks;
+mod site;
+mod units;
 
-use harness::{Output, Programs, Running, SOON, free_addresses, operator::runbooks::commands, root, wait_until};
+use std::{fs, os::unix::fs::PermissionsExt, path::Path};
 
-const HOSTS: [&str; 3] = ["127.0.0.11", "127.0.0.12", "127.0.0.13"];
+use harness::{SOON, operator::runbooks::commands, root, wait_until};
 
-/// The operator's folder, and the machines that the stand-ins of `setup/machines.sh` keep.
-struct Site {
-    programs: Programs,
-    work: tempfile::TempDir,
-    machines: tempfile::TempDir,
-}
-
-impl Site {
-    fn new() -> Self {
-        Self {
-            programs: Programs::find().unwrap(),
-            work: tempfile::tempdir().unwrap(),
-            machines: tempfile::tempdir().unwrap(),
-        }
-    }
-
-    fn path(&self, name: &str) -> PathBuf {
-        self.work.path().join(name)
-    }
-
-    fn read(&self, name: &str) -> String {
-        fs::read_to_string(self.path(name)).unwrap()
-    }
-
-    /// Runs each line with the stand-ins, until one fails.
-    fn sh(&self, script: &str) -> Output {
-        let lines: Vec<_> = script.lines().map(|line| format!("{line} || exit")).collect();
-        let programs = self.programs.path("");
-        let done = Command::new("timeout")
-            .args(["120", "sh", "-c", &format!(". \"$STAND_INS\"\n{}", lines.join("\n"))])
-            .env_clear()
-            .env("PATH", format!("{}:/usr/bin:/bin", programs.display()))
-            .env("STAND_INS", root().join("tests/e2e/cluster/setup/machines.sh"))
-            .env("MACHINES", self.machines.path())
-            .stdin(Stdio::null())
-            .current_dir(self.work.path())
-            .output()
-            .unwrap();
-        Output {
-            command: script.to_owned(),
-            stdout: String::from_utf8_lossy(&done.stdout).into_owned(),
-            stderr: String::from_utf8_lossy(&done.stderr).into_owned(),
-            code: done.status.code(),
-        }
-    }
-
-    #[track_caller]
-    fn run(&self, script: &str) -> String {
-        self.sh(script).ok().unwrap().stdout
-    }
-
-    #[track_caller]
-    fn assert_refused(&self, script: &str, parts: &[&str]) {
-        let refusal = self.sh(script).expect_code(2).unwrap().stderr;
-        assert!(parts.iter().all(|part| refusal.contains(part)), "{script}: {refusal}");
-    }
-
-    /// Types the steps that `setup` printed. Returns the nodes, once `mesh status` shows all as voters.
-    fn follow(&self, printed: &str) -> Vec<Running> {
-        self.follow_on(&HOSTS, printed, "3 of 3")
-    }
-
-    /// Returns the hosts' processes, once the last steps print `expected`.
-    fn follow_on(&self, hosts: &[&str], printed: &str, expected: &str) -> Vec<Running> {
-        let steps: Vec<_> = printed.lines().filter_map(|line| line.strip_prefix("     ")).collect();
-        let (install, check) = steps.split_at(1 + hosts.len());
-        self.run(&install.join("\n"));
-        let start = |host| {
-            let machine = self.machines.path().join(host);
-            assert_eq!(names_in(&machine.join("home")), [""; 0], "the copy of the key stays");
-            let started = fs::read_to_string(machine.join("started")).unwrap();
-            let words: Vec<_> = started.split_whitespace().collect();
-            let mut command = self.programs.with_clean_env(Command::new(words[0]));
-            command.args(&words[1..]).stdin(Stdio::null());
-            command.env("MESHKIT_RETENTION__AUDIT_CHECKPOINT_INTERVAL_MS", "500");
-            command.env("MESHKIT_STORAGE__BALLAST_BYTES", "4194304");
-            command.stderr(fs::File::create(machine.join("log")).unwrap());
-            Running::start(command).unwrap()
-        };
-        let nodes = hosts.iter().map(start).collect();
-        let status = || self.sh(&check.join("\n"));
-        wait_until(SOON, expected, || status().stdout.contains(expected))
-            .unwrap_or_else(|error| panic!("{error}\n{:?}\n{}", status(), self.run("cat \"$MACHINES\"/*/log")));
-        nodes
-    }
-}
-
-/// Returns the flags for two free ports.
-fn free_ports() -> String {
-    let [api, raft] = free_addresses()
-        .unwrap()
-        .map(|address| address.replace("127.0.0.1:", ""));
-    format!("--api-port {api} --raft-port {raft}")
-}
-
-fn names_in(folder: &Path) -> Vec<String> {
-    let entries = fs::read_dir(folder).unwrap();
-    let mut names: Vec<_> = entries
-        .map(|entry| entry.unwrap().file_name().into_string().unwrap())
-        .collect();
-    names.sort();
-    names
-}
+use self::site::{HOSTS, Site, free_ports, names_in};
 
 fn mode(path: &Path) -> u32 {
     fs::metadata(path).unwrap().permissions().mode() & 0o777
@@ -135,7 +30,7 @@ fn printed_steps_start_three_nodes_that_the_context_can_use() {
     let etc = site.machines.path().join(HOSTS[0]).join("etc/meshkit");
     assert_eq!(
         names_in(&etc),
-        ["ca.crt", "jwt.pub", "node.crt", "node.key", "node.toml"]
+        ["backup.jwt", "ca.crt", "jwt.pub", "node.crt", "node.key", "node.toml"]
     );
     assert_eq!(mode(&etc.join("node.key")), 0o600);
 
@@ -187,6 +82,7 @@ fn second_region_of_a_new_or_a_running_mesh_takes_over_by_itself() {
             "{mesh} config set replication.auto_failover=10s --reason test --yes"
         ));
         wait_for("replication status", "armed");
+        site.run(&format!("sh \"$MACHINES\"/{}/scheduled", more[0]));
         processes.drain(..HOSTS.len());
         wait_for("status -o json", "AUTO_FAILOVER_USED");
         site.run(&format!("{mesh} namespaces create orders --shards 4"));
@@ -277,6 +173,9 @@ fn bad_input_is_refused_with_cause_and_cure_and_leaves_nothing() {
         ("a b c --passive d,e,f --witness g", "no cluster", "CLUSTER=HOST"),
         ("a b c --passive main=d,e,f --witness g", "is taken", "its own"),
         ("a b c --passive w=d,e,f --witness a", "twice", "its own host"),
+        ("a b c --for-restore .", "required", "--cluster"),
+        ("a b c --for-restore no --cluster new", "no/ca.crt", "Each of its hosts"),
+        ("a b c --encrypt-backups-to key.txt", "no public key", "age-keygen"),
         ("a b c --api-port 7501", "one port", "--raft-port"),
         ("a b c --out -", "standard output", "--out"),
         ("a b c --out ca.crt/", "it exists", "--out"),

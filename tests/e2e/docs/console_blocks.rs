@@ -21,7 +21,9 @@ use harness::{
 const PLAYED_ELSEWHERE: &[&str] = &[
     "#add-a-region",
     "#add-read-only-nodes",
+    "#declare-the-request-rules",
     "#decommission-a-node",
+    "#each-year",
     "#grow-a-cluster",
     "#rebalance-shards",
     "/approvals.md",
@@ -37,6 +39,7 @@ const PLAYED_ELSEWHERE: &[&str] = &[
     "/rebalancer-alerts.md",
     "/recover-lost-quorum.md",
     "/replace-a-node.md",
+    "/rolled-back-disks.md",
     "/split-histories.md",
     "/upgrade.md",
 ];

@@ -88,6 +88,32 @@ fn typescript_client_type_checks_and_writes_through_a_follower() {
     check_calls(mesh, &set, "node client.js");
 }
 
+/// A generator takes `Accept` from the types of a method's responses. OpenAPI Generator's Python client picks that of errors.
+#[test]
+fn every_watch_accepts_each_type_that_the_document_lists_for_it() {
+    let mesh = harness::presets::mesh_of_one();
+    let admin = caller(&mesh, 1, Wire::H2, "admin").with("mesh-timeout", "200ms");
+    let document = caller(&mesh, 1, Wire::H2, "read").get("/openapi.json").ok().json;
+    let errors = &document["components"]["responses"]["Problem"]["content"];
+
+    let mut watches = 0;
+    for (path, methods) in document["paths"].as_object().unwrap() {
+        let content = &methods["get"]["responses"]["200"]["content"];
+        if content.get("text/event-stream").is_none() {
+            continue;
+        }
+        for kind in [content, errors]
+            .iter()
+            .flat_map(|types| types.as_object().unwrap().keys())
+        {
+            let reply = admin.clone().with("accept", kind).get(path);
+            assert_eq!(reply.header("content-type"), "text/event-stream", "{path} with {kind}");
+        }
+        watches += 1;
+    }
+    assert!(watches >= 11, "only {watches} watches were found");
+}
+
 #[test]
 #[cfg_attr(missing = "api", ignore = "needs api")]
 fn every_message_is_read_as_googles_json_format_writes_it() {

@@ -14,6 +14,7 @@ fn queries() -> Vec<(String, String)> {
         let text = fs::read_to_string(entry.unwrap().path()).unwrap();
         let text = text
             .replace("$mesh", "prod")
+            .replace("$agents", "prod-agents")
             .replace("$cluster", ".*")
             .replace("$service", ".*")
             .replace("$node", ".*");
@@ -77,6 +78,11 @@ fn diverged_mesh() -> Vec<Value> {
             r#"end="moved""#,
             ["0+30x5", "0+30x5", "0x5", "0x5"],
         ),
+        (
+            "meshkit_api_transport_downgrades_total",
+            r#"reason="timeout""#,
+            ["0+60x5", "0+120x5", "0x5", "0x5"],
+        ),
     ];
     let mut input = Vec::new();
     for (metric, labels, values) in series {
@@ -91,7 +97,7 @@ fn diverged_mesh() -> Vec<Value> {
 #[test]
 #[cfg_attr(missing = "promtool", ignore = "needs promtool")]
 fn panels_count_replicated_metrics_once_and_ignore_stale_nodes() {
-    let expected: [(&str, &[(&str, u32)]); 8] = [
+    let expected: [(&str, &[(&str, u32)]); 9] = [
         (
             "Quorum",
             &[(r#"{node_cluster="eu"}"#, 1), (r#"{node_cluster="us"}"#, 0)],
@@ -106,6 +112,7 @@ fn panels_count_replicated_metrics_once_and_ignore_stale_nodes() {
         ("Alarms", &[("{}", 1)]),
         ("Time without progress", &[("{}", 8)]),
         ("Finished moves", &[(r#"{end="moved"}"#, 30)]),
+        ("Downgrades from HTTP/3", &[(r#"{reason="timeout"}"#, 3)]),
     ];
     let queries = queries();
     let checks = expected.map(|(title, samples)| {

@@ -32,9 +32,15 @@ pub fn of_a_cluster(mesh: &Mesh) -> String {
     let _idle = wait(tls(mesh).connect(&address(mesh, node).to_string(), b"h2")).unwrap();
     let watcher = Watcher::stays(mesh, node, Form::Grpc);
     let fleet = Fleet::start(mesh, 4, 8, &[]);
-    for command in ["peers drain peer-0001 --yes --wait", "backup save metrics.backup"] {
+    for command in [
+        "peers drain peer-0001 --yes --wait",
+        "backup save metrics.backup",
+        "config set approvals.peers.drain=admin",
+        "peers drain peer-0002 --yes --reason metrics",
+    ] {
         mesh.mesh_at(node, command.split(' ')).unwrap().ok().unwrap();
     }
+    let waiting = scrape_with(mesh, r#"meshkit_approvals_pending{action="peers.drain"} 1"#);
     let reader = caller(mesh, node, Wire::Grpc, "admin").with("mesh-transport-downgrade", "timeout");
     reader.call("ListShards", json!({ "namespace": "demo" })).ok();
     // The silence of all peers raises an alarm.
@@ -46,7 +52,7 @@ pub fn of_a_cluster(mesh: &Mesh) -> String {
         "meshkit_api_watch_ends",
         "meshkit_disk_full_in_seconds",
     ];
-    late.map(|metric| scrape_with(mesh, metric)).concat() + &of_a_service(mesh)
+    late.map(|metric| scrape_with(mesh, metric)).concat() + &waiting + &of_a_service(mesh)
 }
 
 /// Returns scrapes of a service before and after its first peer has joined.
@@ -63,15 +69,16 @@ pub fn of_an_agent(mesh: &Mesh) -> String {
     String::from_utf8(try_send("GET", &proxy.admin, "/metrics").unwrap()).unwrap()
 }
 
-/// Returns scrapes of two regions before, during and after a planned failover.
+/// Returns scrapes of two regions before, during and after a planned failover. Their hosts save backups.
 pub fn of_regions() -> String {
     let folder = tempfile::tempdir().unwrap();
     let disks = SickDisks::make(folder.path()).unwrap();
-    let environment = disks
-        .environment()
-        .map(|(name, value)| (name.to_owned(), value.to_str().unwrap().to_owned()));
+    let backups =
+        ["MESHKIT_BACKUP__DIRECTORY", "MESHKIT_BACKUP__TOKEN_FILE"].map(|name| (name, folder.path().as_os_str()));
+    let variables = disks.environment().into_iter().chain(backups);
+    let environment = variables.map(|(name, path)| (name.to_owned(), path.display().to_string()));
     let options = RegionOptions {
-        environment: environment.into(),
+        environment: environment.collect(),
         ..RegionOptions::default()
     };
     let regions = Regions::start(options).unwrap();

@@ -243,6 +243,10 @@ fn flags(help: &str) -> BTreeSet<String> {
                 .split_once(", --")
                 .map_or(line, |(short, _)| &line[short.len() + 2..]);
             lines.insert(format!("{command} {flag}"));
+            // It may also gain a kind of value, as in `--key <PLACE|FILE>`.
+            if let Some((name, kinds)) = flag.strip_suffix('>').and_then(|flag| flag.split_once(" <")) {
+                lines.extend(kinds.split('|').map(|kind| format!("{command} {name} <{kind}>")));
+            }
         } else if let Some((choice, _)) = line.strip_prefix("- ").and_then(|line| line.split_once(':')) {
             lines.insert(format!("{command} {flag}: {choice}"));
         } else if let Some(choices) = line.strip_prefix("[possible values: ") {

@@ -462,7 +462,8 @@ fn released_programs_report_their_version() {
         (Programs::RELEASED_MESH, format!("mesh {OLD}")),
     ] {
         let told = programs.run(program, ["--version"], &[], Path::new(".")).ok().unwrap();
-        assert_eq!(told.stdout.trim(), says);
+        // A packaged program adds its commit in brackets.
+        assert_eq!(told.stdout.trim().split(" (").next().unwrap(), says);
     }
     let empty = tempfile::tempdir().unwrap();
     let missing = Programs::in_directory(empty.path())

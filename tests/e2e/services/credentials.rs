@@ -25,6 +25,7 @@ for_each_sdk!(
     half_written_and_mismatched_files_leave_the_last_good_ones_in_use,
     members_warn_before_and_after_their_unused_service_token_expires,
     routers_follow_a_projected_token_and_warn_only_if_it_expires,
+    status_lists_the_new_token_of_a_running_member,
 );
 
 fn start() -> Mesh {
@@ -254,6 +255,26 @@ fn reissue(mesh: &Mesh, service: &str, age_s: u64, left_s: u64, more: &Value) ->
 }
 
 #[test]
+fn key_flag_names_the_client_key_and_request_rules_in_one_command() {
+    let binding = r#"[{ spiffe = "spiffe://dev/client/*", scopes = ["mesh.admin"] }]"#;
+    let environment = vec![("MESHKIT_AUTH__BINDING".to_owned(), binding.to_owned())];
+    let mesh = Mesh::start(Options { nodes: 1, environment }).unwrap();
+    issue_certificate(&mesh, "ca", "name", "ops");
+    write_context(&mesh, "bare", "");
+
+    for line in [
+        "--key ops.key namespaces create a --shards 1",
+        "namespaces create b --shards 1 --key ops.key",
+        "--key ops.key namespaces create c --shards 1 --key path:1",
+        "namespaces --key=ops.key policy a --key path:1",
+        "namespaces policy b --key path:1 --key ops.key",
+    ] {
+        shell(&mesh, &format!("mesh --context bare.toml --cert ops.crt {line}"));
+    }
+    assert_eq!(run(&mesh, "export").matches("key:\n    - path:1\n").count(), 3);
+}
+
+#[test]
 fn watch_warns_before_its_certificate_expires_and_goes_on_with_the_renewed_one() {
     let mesh = start();
     let context = certificate_context(&mesh, "ops");
@@ -283,4 +304,24 @@ fn python_client_names_its_expired_certificate() {
     wait_until(SOON, "the end of the certificate", is_refused).unwrap();
     let error = python_error(&expired);
     assert!(error.contains("old.crt expired on"), "{error}");
+}
+
+fn status_lists_the_new_token_of_a_running_member(sdk: &str) {
+    let mesh = start();
+    create_with_token(&mesh, sdk);
+    let _services = Services::start(&mesh, &[sdk]);
+    let listed_expiry = || {
+        let status = mesh.mesh(["status", "-o", "json"]).json().unwrap();
+        let mut listed = status["credentials"].as_array().unwrap().iter();
+        Some(
+            listed.find(|one| one["service"] == sdk)?["expiresAt"]
+                .as_str()?
+                .to_owned(),
+        )
+    };
+    wait_until(SOON, "the token of the join", || listed_expiry().is_some()).unwrap();
+    let before = listed_expiry();
+
+    issue_token(&mesh, sdk, "400d");
+    wait_until(SOON, "the new token", || listed_expiry() > before).unwrap();
 }

@@ -59,7 +59,9 @@ fn assert_named(mesh: &Mesh, node: u64, cause: &str) {
     let named = wait_until(SOON, "the cause", || {
         status = serde_json::from_str(&run(mesh, "status -o json")).unwrap();
         let detail = status["alarms"][0]["detail"].as_str();
-        detail.is_some_and(|detail| detail.contains(cause))
+        // The successor warns of the election until it has heard all owners.
+        let mut findings = status["findings"].as_array().unwrap().iter();
+        detail.is_some_and(|detail| detail.contains(cause)) && findings.all(|found| found["name"] != "LEADER_CHANGED")
     });
     assert!(named.is_ok(), "{status}");
     // The two services have one endpoint.

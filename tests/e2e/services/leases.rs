@@ -1,4 +1,4 @@
-//! The leases of agents through a change of leader, a mass silence and a rollback of all disks.
+//! The leases of agents: their namespace's, and through a change of leader, a mass silence and a rollback of all disks.
 
 use std::{fs, sync::Mutex};
 
@@ -40,6 +40,31 @@ fn transfer_leadership(mesh: &Mesh) {
     let old = leader(mesh);
     let transfer = || mesh.mesh(["leader", "transfer", "--reason", "a test"]).success();
     wait_until(SOON, "another leader", || leader(mesh) != old || transfer()).unwrap();
+}
+
+#[test]
+fn agent_gets_the_lease_of_its_namespace_in_place_of_the_settings() {
+    let mesh = Mesh::start(Options::default()).unwrap();
+    run(&mesh, "config set join.lease=5s --yes");
+    let orders = Service::create(&mesh, "orders", "--shards 1 --lease 30s");
+    let agent = orders.agent("a", FLAGS, "token");
+    let (payments, _other) = serve(&mesh, "payments", FLAGS);
+    for (log, expected) in [
+        (orders.folder.join("orders-a.log"), "lease_s=30"),
+        (payments.folder.join("payments-a.log"), "lease_s=5"),
+    ] {
+        wait_until(SOON, expected, || fs::read_to_string(&log).unwrap().contains(expected)).unwrap();
+    }
+
+    let declared = || mesh.mesh(["namespaces", "get", "orders", "-o", "json"]).json().unwrap()["lease"].clone();
+    assert_eq!(declared(), "30s");
+    run(&mesh, "namespaces policy orders --lease 60s");
+    assert_eq!(declared(), "60s");
+    let manifest = mesh.scratch().join("mesh.yaml");
+    fs::write(&manifest, "namespaces:\n  orders: {service: orders, shards: 1}\n").unwrap();
+    run(&mesh, &format!("apply -f {}", manifest.display()));
+    assert_eq!(declared(), Value::Null);
+    wait_until(PATIENCE, "an owner", || is_served(&agent.address)).unwrap();
 }
 
 #[test]

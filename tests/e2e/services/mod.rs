@@ -3,9 +3,12 @@
 pub(crate) mod agents;
 mod cache_sample;
 mod credentials;
+mod cut_leader;
 mod dns;
 mod elastic;
+mod exit_proofs;
 mod hand_over;
+mod instances;
 mod layer;
 mod leader_faults;
 mod lease_sample;
@@ -17,6 +20,7 @@ mod peer_joins;
 pub(crate) mod reporter;
 mod router;
 pub(crate) mod serving;
+mod stuck_maps;
 
 use std::{
     fs::{self, File},

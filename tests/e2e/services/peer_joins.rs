@@ -353,21 +353,44 @@ fn status_is_unhealthy_while_shards_stay_unserved_unless_they_are_disabled() {
         "a recovery may still follow"
     );
 
-    create(&mesh, "absent --service absent");
-    let unserved = |count: usize| {
-        let status = until_unhealthy(&mesh, &["SHARDS_UNSERVED"; 2]);
-        (status["shards"]["unserved"] == count).then(|| status["findings"].to_string())
+    let unserved = || {
+        let status = until_unhealthy(&mesh, &["SHARDS_UNSERVED"]);
+        (status["shards"]["unserved"] == SHARDS - 1).then(|| status["findings"][0].clone())
     };
-    let detail = wait_for(SOON * 2, "unserved shards", || unserved(2 * SHARDS - 1)).unwrap();
-    assert!(
-        detail.contains("8 no_owner, such as absent/0") && detail.contains("7 owner_"),
-        "{detail}"
-    );
+    let finding = wait_for(SOON * 2, "unserved shards", unserved).unwrap();
+    let detail = finding["detail"].as_str().unwrap();
+    assert!(detail.contains("7 shards of orders, such as orders/"), "{detail}");
+
+    // The status leads to the list of shards and to the manual, and both name the same cause.
+    let cause = finding["cause"].as_str().unwrap();
     let words = mesh.mesh(["status"]).expect_code(1).unwrap().stdout;
-    assert!(words.contains("UNHEALTHY: 8 shards of absent unserved for"), "{words}");
+    assert!(
+        words.contains("UNHEALTHY: 7 shards of orders have been unserved"),
+        "{words}"
+    );
+    assert!(words.contains(&format!("mesh manual {cause}")), "{words}");
+    assert!(run(&mesh, "shards list --namespace orders --not-served").contains(cause));
+    assert!(run(&mesh, &format!("manual {cause}")).starts_with(&format!("## {cause}\n")));
 
     let pod = Pod::start(join(&mesh, 2));
     wait_for_shards(&pod.member, SHARDS - 1);
-    run(&mesh, "namespaces delete absent --force --confirm absent --wait");
     wait_until(SOON, "a healthy mesh", || mesh.mesh(["status"]).success()).unwrap();
+}
+
+#[test]
+fn namespace_that_awaits_its_first_deploy_is_only_a_notice() {
+    let mesh = start();
+
+    // Shards without an owner become critical after 32 s if their service runs.
+    let is_impaired = || !run(&mesh, "status").contains(": healthy");
+    assert!(wait_until(Duration::from_secs(45), "an impaired mesh", is_impaired).is_err());
+    let status = run(&mesh, "status");
+    for text in ["orders awaits its first deploy", "mesh agent --service orders"] {
+        assert!(status.contains(text), "{status}");
+    }
+
+    let pod = Pod::start(join(&mesh, 1));
+    wait_for_shards(&pod.member, SHARDS);
+    let has_no_notice = || !run(&mesh, "status").contains("notice");
+    wait_until(SOON, "the end of the notice", has_no_notice).unwrap();
 }

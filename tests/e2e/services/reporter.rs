@@ -44,7 +44,7 @@ impl<'a> Reporter<'a> {
         let is_counted = || {
             let reply = self.call(
                 "Heartbeat",
-                json!({ "requests": { "ended": ended, "latencyP99Us": 2_500 } }),
+                json!({ "requests": { "ended": ended, "latencyP99Us": 2_500 }, "telemetry": { "awake_keys": 0 } }),
             );
             reply.is_ok() && reply.str("health") == "ALIVE" && has_metric(self.mesh, leader(self.mesh), &line)
         };

@@ -6,6 +6,7 @@ mod drain_workflow;
 mod elastic;
 mod fleet;
 mod live_move;
+mod many_namespaces;
 mod moves;
 mod operator_session;
 mod placed;

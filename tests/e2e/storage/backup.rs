@@ -1,4 +1,5 @@
-//! Backup, restore, and recovery from a lost quorum, with the runbooks' commands on the built programs.
+//! Backup, restore, and recovery from a lost quorum, on the built programs. `cluster/setup/runbooks.rs` types the
+//! runbooks on hosts.
 
 mod epochs;
 
@@ -247,12 +248,11 @@ fn a_whole_cluster_is_restored_and_equals_its_source() {
 
     let mut restored = Restored::prepare(&mesh, "restored", 3);
     let variables = [("NEW", restored.name)];
-    let steps = commands_under(RUNBOOK, "Restore");
-    let (restore, before) = steps.split_last().unwrap();
-    assert!(restore.contains("meshkit-node restore"), "{restore}");
-    for command in before {
-        sh_in_dev(&mesh, command, &variables).ok().unwrap();
-    }
+    let certificates = "for n in 1 2 3; do meshkit-node certs node --ca ca.crt --ca-key ca.key --mesh $MESH \
+                        --cluster $NEW --node $n --host 127.0.0.1 --out $NEW/node-$n/node; done";
+    sh_in_dev(&mesh, certificates, &variables).ok().unwrap();
+    let restore = "meshkit-node restore --config $NEW/node-1/node.toml --backup mesh.backup --confirm $NEW \
+                   --reason 'site lost' --ticket OPS-22";
     unfit_backups_are_refused(&mesh, &restored);
     let done = sh_in_dev(&mesh, restore, &variables).ok().unwrap();
     assert!(done.stdout.contains("mesh auth revocations"), "{done:?}");
@@ -560,7 +560,9 @@ fn one_node_recovers_from_a_lost_quorum_and_the_cluster_grows_again() {
         &[],
     );
     assert!(empty.expect_code(3).unwrap().stderr.contains("holds no node's data"));
-    play(&mesh, LOST, "Do", &variables);
+    recover(&mesh, "--confirm $CLUSTER --reason 'machines lost' --ticket OPS-30")
+        .ok()
+        .unwrap();
     assert!(
         recover(&mesh, "--confirm $CLUSTER")
             .expect_code(2)
@@ -651,17 +653,16 @@ fn is_refused(mesh: &Mesh, config: &Path, left: u64) {
     );
 }
 
-/// Adds one node by the runbook.
+/// Invites, starts and promotes one node.
 fn grow(mesh: &mut Mesh, number: &str) {
     let id: u64 = number.parse().unwrap();
     mesh.new_node(id).unwrap();
     let variables = [("NODE", number)];
-    let steps = commands_under(LOST, "Grow again");
-    let (invite, rest) = steps.split_first().unwrap();
+    let invite = "mesh members invite $NODE --out join-$NODE.token --reason 'after the fire'";
     sh_in_dev(mesh, invite, &variables).ok().unwrap();
     let token = dev_folder(mesh).join(format!("join-{number}.token"));
     mesh.join(id, &token).unwrap();
-    let (promote, list) = rest.split_first().unwrap();
+    let promote = "mesh members promote $NODE --reason 'caught up'";
     let mut said = String::new();
     wait_until(SOON, "a node that has caught up", || {
         let output = sh_in_dev(mesh, promote, &variables);
@@ -669,7 +670,4 @@ fn grow(mesh: &mut Mesh, number: &str) {
         output.success()
     })
     .unwrap_or_else(|error| panic!("{error}: {said}"));
-    for command in list {
-        sh_in_dev(mesh, command, &variables).ok().unwrap();
-    }
 }

@@ -200,6 +200,29 @@ impl Network {
         ip(&format!("-netns {} neigh del 10.99.0.{to} dev nodes", namespace(from)))
     }
 
+    /// Drops every packet from the clients to a node. The other nodes still reach it.
+    pub fn drop_clients(&self, node: u64) -> Result<(), Error> {
+        ip(&format!(
+            "neigh replace 10.98.{node}.2 lladdr {UNUSED_MAC} dev clients{node} nud permanent"
+        ))
+    }
+
+    /// Undoes [`Network::drop_clients`].
+    pub fn end_dropping_clients(&self, node: u64) -> Result<(), Error> {
+        ip(&format!("neigh del 10.98.{node}.2 dev clients{node}"))
+    }
+
+    /// Resets the clients' connections to a node, and refuses their new ones. The other nodes still reach it.
+    pub fn refuse_clients(&self, node: u64) -> Result<(), Error> {
+        // The clients' own namespace takes the node's address, and has no listener there.
+        ip(&format!("address add 10.98.{node}.2/32 dev lo"))
+    }
+
+    /// Undoes [`Network::refuse_clients`].
+    pub fn end_refusing_clients(&self, node: u64) -> Result<(), Error> {
+        ip(&format!("address del 10.98.{node}.2/32 dev lo"))
+    }
+
     /// Returns true if a node can connect to another node's Raft port.
     pub fn can_reach(&self, from: u64, to: u64) -> bool {
         let mut command = Self::command(from, Path::new("bash"));

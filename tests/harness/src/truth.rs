@@ -6,6 +6,7 @@ mod causes;
 #[cfg(test)]
 mod tests;
 mod timeline;
+mod unwatched;
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -14,12 +15,15 @@ use std::{
     time::Duration,
 };
 
+use prost_types::Timestamp;
 use proto::v1::{ExplainKeyRequest, KeyTimeline, Status, status::Finding};
 
 pub use self::causes::{FaultClass, Injection};
 
 /// A gap of this length is an outage.
 const OUTAGE: Duration = Duration::from_secs(10);
+/// Under overlapping faults the delays of detection add up, so only an outage of this length must be reported.
+const OUTAGE_UNDER_OVERLAP: Duration = Duration::from_secs(15);
 /// The time for which a finding may outlast its reason. Rates of errors cover the last 10 s.
 const FINDING_LINGERS: Duration = Duration::from_secs(15);
 /// The history must have an outage this soon after its end.
@@ -28,17 +32,8 @@ pub const RECORDED_WITHIN: Duration = Duration::from_secs(5);
 /// An interval of a run.
 pub type Period = Range<Duration>;
 
-/// The result of each check of one rule.
-pub type Checks = Vec<Result<(), Miss>>;
-
-/// A case in which the status or `mesh why` disagrees with what clients saw.
-#[derive(Debug, Clone)]
-pub struct Miss {
-    /// Describes the disagreement.
-    pub text: String,
-    /// True if two faults were in effect at once. No survivor may then know which of them stopped a key.
-    pub has_overlapping_faults: bool,
-}
+/// The result of each check of one rule. An error describes a violation.
+pub type Checks = Vec<Result<(), String>>;
 
 /// A period in which clients could not reach a key.
 #[derive(Debug, Clone)]
@@ -58,6 +53,8 @@ pub struct Gap {
 pub struct StatusSample {
     during: Period,
     node: u64,
+    /// The cluster, and the term of its leader.
+    leadership: (String, u64),
     health: String,
     /// The warnings and the critical findings.
     findings: Vec<Finding>,
@@ -70,6 +67,7 @@ impl StatusSample {
         Self {
             during,
             node: status.answered_by,
+            leadership: (status.cluster, status.term),
             health: status.health,
             findings: status.findings,
         }
@@ -135,7 +133,7 @@ impl Accounts {
     }
 
     /// Returns the name and the checks of each rule.
-    pub fn check(&self) -> [(&'static str, Checks); 3] {
+    pub fn check(&self) -> [(&'static str, Checks); 4] {
         let reported = self.outages().filter_map(|gap| self.check_reported(gap));
         let alarms = self.statuses.iter().map(|sample| self.check_justified(sample));
         let deploys = self.deploys.iter().map(|deploy| self.check_silent(deploy));
@@ -143,12 +141,14 @@ impl Accounts {
             ("outage-reported", reported.collect()),
             ("outage-explained", timeline::check(self)),
             ("no-false-alarm", deploys.chain(alarms).collect()),
+            ("uncertainty-ends", unwatched::check(self)),
         ]
     }
 
     /// A finding about another service does not count. Returns `None` if the outage ends too soon to be judged.
-    fn check_reported(&self, gap: &Gap) -> Option<Result<(), Miss>> {
-        let due = gap.during.start + OUTAGE..gap.during.end.saturating_sub(self.resolution);
+    fn check_reported(&self, gap: &Gap) -> Option<Result<(), String>> {
+        let due = gap.during.start + self.tolerance(&gap.namespace, &gap.during)
+            ..gap.during.end.saturating_sub(self.resolution);
         let counts = |finding: &Finding| {
             (finding.service.is_empty() && finding.namespace.is_empty()) || self.concerns(finding, &gap.namespace)
         };
@@ -158,51 +158,77 @@ impl Accounts {
             return (!due.is_empty()).then_some(Ok(()));
         };
         let (last, faults) = (wrong.next_back().unwrap_or(first).during.end, self.describe_faults(gap));
-        let text = format!("{gap}, but {first}, and last at {last:.1?}; {faults}");
-        Some(Err(self.miss(&gap.during, text)))
+        Some(Err(format!("{gap}, but {first}, and last at {last:.1?}; {faults}")))
     }
 
-    fn check_justified(&self, sample: &StatusSample) -> Result<(), Miss> {
+    fn check_justified(&self, sample: &StatusSample) -> Result<(), String> {
         let recently = sample.during.start.saturating_sub(FINDING_LINGERS)..sample.during.end;
         for finding in sample.findings.iter().filter(|finding| finding.severity == "critical") {
             let has_clients = self.services.keys().any(|namespace| self.concerns(finding, namespace));
             let mut gaps = self.gaps.iter().filter(|gap| overlap(&gap.during, &recently));
             if has_clients && !gaps.any(|gap| self.concerns(finding, &gap.namespace)) {
                 let Finding { summary, detail, .. } = finding;
-                let text = format!("no request failed during {recently:.1?}, but {sample}: {summary}: {detail}");
-                return Err(self.miss(&recently, text));
+                return Err(format!(
+                    "no request failed during {recently:.1?}, but {sample}: {summary}: {detail}"
+                ));
             }
         }
         Ok(())
     }
 
     /// A deploy must add nothing to the findings that earlier faults have left.
-    fn check_silent(&self, deploy: &Period) -> Result<(), Miss> {
+    fn check_silent(&self, deploy: &Period) -> Result<(), String> {
         let before = self.statuses.iter().rfind(|sample| sample.during.end <= deploy.start);
         let known = Vec::from_iter(before.iter().flat_map(|sample| &sample.findings).map(label));
         let samples = Vec::from_iter(self.statuses.iter().filter(|sample| sample.is_within(deploy)));
         if samples.is_empty() {
-            return Err(format!("no status responded during the deploy of {deploy:.1?}").into());
+            return Err(format!("no status responded during the deploy of {deploy:.1?}"));
         }
         for sample in samples {
             let new = sample.findings.iter().find(|finding| !known.contains(&label(finding)));
             if let Some(Finding { summary, detail, .. }) = new {
-                return Err(format!("only a deploy ran during {deploy:.1?}, but {sample}: {summary}: {detail}").into());
+                return Err(format!(
+                    "only a deploy ran during {deploy:.1?}, but {sample}: {summary}: {detail}"
+                ));
             }
         }
         Ok(())
     }
 
-    /// Returns a miss about a period, and notes if two of the faults that reach into that period overlap.
-    fn miss(&self, during: &Period, text: String) -> Miss {
-        let effects = self.faults.iter().map(Injection::effect);
-        let mut effects = Vec::from_iter(effects.filter(|effect| overlap(effect, during)));
-        effects.sort_by_key(|effect| effect.start);
+    /// Returns true if two faults that can affect a namespace during a period were in effect at once. If an owner and
+    /// the leader fail together, no survivor knows which of them stopped a key.
+    fn has_overlapping_faults(&self, namespace: &str, during: &Period) -> bool {
+        let mut faults = Vec::from_iter(self.faults_during(namespace, during.clone()));
+        faults.sort_by_key(|fault| fault.during.start);
+        // One fault may hit several peers.
+        faults.dedup_by_key(|fault| (fault.during.start, fault.class));
+        faults
+            .windows(2)
+            .any(|pair| overlap(&pair[0].effect(), &pair[1].effect()))
+    }
 
-        Miss {
-            text,
-            has_overlapping_faults: effects.windows(2).any(|pair| overlap(&pair[0], &pair[1])),
+    /// Returns the time for which the mesh may be wrong about a key of a namespace during a period.
+    fn tolerance(&self, namespace: &str, during: &Period) -> Duration {
+        if self.has_overlapping_faults(namespace, during) {
+            OUTAGE_UNDER_OVERLAP
+        } else {
+            OUTAGE
         }
+    }
+
+    /// Returns the period between two times of a timeline. An absent end is the end of the timeline.
+    fn period(&self, timeline: &KeyTimeline, since: Option<Timestamp>, until: Option<Timestamp>) -> Period {
+        let [since, until] = [since, until].map(|at| {
+            let at = at.or(timeline.to).unwrap_or_default();
+            Duration::new(at.seconds.unsigned_abs(), at.nanos.unsigned_abs()).saturating_sub(self.origin)
+        });
+        since..until
+    }
+
+    /// Returns the periods that a timeline lists as unwatched.
+    fn unwatched(&self, timeline: &KeyTimeline) -> Vec<Period> {
+        let listed = timeline.unwatched.iter();
+        listed.map(|one| self.period(timeline, one.since, one.until)).collect()
     }
 
     fn concerns(&self, finding: &Finding, namespace: &str) -> bool {
@@ -213,7 +239,6 @@ impl Accounts {
     }
 
     fn faults_of<'a>(&'a self, gap: &'a Gap) -> impl Iterator<Item = &'a Injection> {
-        let service = self.services.get(&gap.namespace);
         // A gap is divided wherever its service begins or ceases to count as stopped.
         let earlier = |next: &&Gap| {
             let mut of_key = self
@@ -223,7 +248,12 @@ impl Accounts {
             of_key.find(|one| !one.during.is_empty() && one.during.end == next.during.start)
         };
         let first = std::iter::successors(Some(gap), earlier).last().unwrap_or(gap);
-        let during = first.during.start..gap.during.end;
+        self.faults_during(&gap.namespace, first.during.start..gap.during.end)
+    }
+
+    /// Returns the faults that can affect a namespace during a period.
+    fn faults_during<'a>(&'a self, namespace: &str, during: Period) -> impl Iterator<Item = &'a Injection> + use<'a> {
+        let service = self.services.get(namespace);
         let faults = self
             .faults
             .iter()
@@ -245,16 +275,6 @@ fn length(period: &Period) -> Duration {
 
 fn overlap(one: &Period, other: &Period) -> bool {
     one.start <= other.end && other.start <= one.end
-}
-
-/// A miss that no overlap of faults can explain.
-impl From<String> for Miss {
-    fn from(text: String) -> Self {
-        Self {
-            text,
-            has_overlapping_faults: false,
-        }
-    }
 }
 
 impl fmt::Display for Gap {

@@ -1,5 +1,6 @@
 //! The seeded scenario: every fault, in a random order, with random victims and durations.
 
+mod half_broken;
 mod links;
 
 use std::{sync::atomic::Ordering, time::Duration};
@@ -39,6 +40,8 @@ pub(super) enum Fault {
     Storm,
     HoldLeader,
     HoldActive,
+    CutLeader,
+    HungDisks,
     Links(LinkFault),
     PowerLoss(Step),
 }
@@ -59,6 +62,8 @@ impl Fault {
             Self::Storm,
             Self::HoldLeader,
             Self::HoldActive,
+            Self::CutLeader,
+            Self::HungDisks,
         ];
         plain
             .into_iter()
@@ -81,6 +86,8 @@ impl Fault {
             Self::Storm => "storm",
             Self::HoldLeader => "hold-leader",
             Self::HoldActive => "hold-active",
+            Self::CutLeader => "cut-leader",
+            Self::HungDisks => "hung-disks",
             Self::Links(fault) => fault.name(),
             Self::PowerLoss(step) => return format!("power-loss@{}", step.name()),
         }
@@ -96,7 +103,7 @@ pub(super) fn layout(seed: u64) -> Layout {
 pub(super) fn play(world: &mut World, mut faults: Vec<Fault>) -> Result {
     world.start_moving_shards()?;
     let has_followers = world.layout.0.iter().any(|nodes| *nodes > 1);
-    faults.retain(|fault| has_followers || !matches!(fault, Fault::HoldLeader));
+    faults.retain(|fault| has_followers || !matches!(fault, Fault::HoldLeader | Fault::CutLeader));
     faults.shuffle(&mut world.rng);
     for fault in faults {
         let active = world.observer.active();
@@ -144,6 +151,8 @@ impl World {
             Fault::Storm => self.run_storm(passive),
             Fault::HoldLeader => self.hold_leader(active),
             Fault::HoldActive => self.hold_active(active, passive),
+            Fault::CutLeader => self.cut_leader(active),
+            Fault::HungDisks => self.hang_disks(active, passive),
             Fault::Links(fault) => self.impair(fault),
             Fault::PowerLoss(step) => self.lose_power_at(step, active, passive),
         }

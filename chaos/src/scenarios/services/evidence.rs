@@ -74,7 +74,7 @@ impl Partition {
 pub(super) struct Recovery {
     /// The time from which the bound counts.
     pub from: Duration,
-    /// The longest `presence.lease` of the run.
+    /// The longest lease of the run.
     pub lease: Duration,
     /// The time at which the wait ended.
     pub until: Duration,
@@ -98,6 +98,8 @@ pub(super) struct Evidence {
     pub elections: Vec<Duration>,
     /// The times at which one key crashed its owner.
     pub poisonings: Vec<Duration>,
+    /// The number of those crashes that may come before the crash brake acts.
+    pub poisonings_max: usize,
     /// True if a router may watch a passive cluster.
     pub has_passives: bool,
     /// `None` if the run failed earlier.

@@ -8,6 +8,7 @@ use rand::{Rng, seq::IndexedRandom};
 use super::{
     World,
     faults::{Fault, Running},
+    link_faults::LinkFailure,
     listener::{Program, START_TIMEOUT, STEP_TIMEOUT},
 };
 use crate::world::{
@@ -122,7 +123,7 @@ impl World {
                     self.lose_power(slot, host)?;
                     self.workload.members[slot].rename();
                 } else {
-                    self.end_instance(slot, 0, "is killed")?;
+                    self.end_instance(slot, 0, "is killed");
                     if self.rng.random() {
                         down = self.up_to(length.min(QUICK_RESTART_MAX));
                     }
@@ -141,6 +142,7 @@ impl World {
             }
             Fault::Takeover if is_alone => return self.take_name_over(slot, length),
             Fault::Isolation => self.cut_off(host),
+            Fault::LeaderCut => self.cut_from_leader(host),
             Fault::LostWatch
             | Fault::RaisingListener
             | Fault::HungListener
@@ -255,6 +257,16 @@ impl World {
         }
         links.iter().for_each(|link| self.network.cut(*link));
         Some(Effect::Cut(links))
+    }
+
+    /// Cuts the link between a host and the leader in any way, if there is a leader and that link works.
+    fn cut_from_leader(&mut self, host: Host) -> Option<Effect> {
+        let (leader, _) = self.leader(self.observer.active()).ok()?;
+        if !self.network.works((leader, host)) || !self.network.works((host, leader)) {
+            return None;
+        }
+        let failure = LinkFailure::ALL.choose(&mut self.rng)?;
+        Some(Effect::Cut(failure.begin(&self.network, &[host], &[leader])))
     }
 
     pub(super) fn end_effect(&mut self, effect: Effect) -> Result {

@@ -42,6 +42,8 @@ pub(super) enum Fault {
     /// A second process asks for a peer's name, while the first is healthy, frozen or cut off.
     Takeover,
     Isolation,
+    /// A peer cannot reach the node that leads when the fault begins. It still reaches the followers.
+    LeaderCut,
     LostWatch,
     RaisingListener,
     HungListener,
@@ -68,6 +70,7 @@ pub(super) enum Fault {
 }
 
 impl Fault {
+    /// The kinds from which a seed draws a part. [`Plan::draw`] decides on `LeaderCut` separately.
     pub const ALL: &[Self] = &[
         Self::Crash,
         Self::Restart,
@@ -105,6 +108,7 @@ impl Fault {
             Self::Suspend => "suspend",
             Self::Takeover => "takeover",
             Self::Isolation => "isolation",
+            Self::LeaderCut => "leader-cut",
             Self::LostWatch => "lost-watch",
             Self::RaisingListener => "raising-listener",
             Self::HungListener => "hung-listener",
@@ -131,7 +135,7 @@ impl Fault {
         Some(match self {
             Self::Crash | Self::Restart => FaultClass::Death,
             Self::Stop => FaultClass::HandOver,
-            Self::Freeze | Self::Suspend | Self::Takeover | Self::Isolation => FaultClass::Silence,
+            Self::Freeze | Self::Suspend | Self::Takeover | Self::Isolation | Self::LeaderCut => FaultClass::Silence,
             Self::LostWatch => FaultClass::StaleView,
             Self::RaisingListener | Self::HungListener | Self::SlowListener | Self::StuckRequest => {
                 FaultClass::Application

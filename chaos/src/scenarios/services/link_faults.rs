@@ -1,4 +1,4 @@
-//! Held messages, packet loss and connection resets among servers, peers and routers.
+//! Cuts, held messages, packet loss and connection resets among servers, peers and routers.
 
 use std::{ops::Range, time::Duration};
 
@@ -8,10 +8,51 @@ use super::{World, fault_effects::Effect, faults::Fault};
 use crate::world::{
     clock,
     impairment::faults::{HeldLeader, LinkFault},
+    layout::Host,
+    network::{Link, Network},
 };
 
 /// The time from a leader's isolation to the release: around the end of the election, and of its requests' timeout.
 const RELEASE_AFTER_MS: Range<u64> = 750..1_200;
+
+/// The way in which the link between two sides is cut.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum LinkFailure {
+    /// The packets of the first side are dropped.
+    DropsOutgoing,
+    /// The packets of the second side are dropped.
+    DropsIncoming,
+    DropsBoth,
+    /// The connections break, and the first side's new ones are refused.
+    Refuses,
+}
+
+impl LinkFailure {
+    pub const ALL: &[Self] = &[Self::DropsOutgoing, Self::DropsIncoming, Self::DropsBoth, Self::Refuses];
+
+    /// Cuts the links between two sides, and returns them.
+    pub fn begin(self, network: &Network, first: &[Host], second: &[Host]) -> Vec<Link> {
+        let mut links = Vec::new();
+        for &one in first {
+            for &other in second {
+                match self {
+                    Self::DropsOutgoing | Self::Refuses => links.push((one, other)),
+                    Self::DropsIncoming => links.push((other, one)),
+                    Self::DropsBoth => links.extend([(one, other), (other, one)]),
+                }
+            }
+        }
+
+        for &link in &links {
+            if self == Self::Refuses {
+                network.refuse(link);
+            } else {
+                network.cut(link);
+            }
+        }
+        links
+    }
+}
 
 impl World {
     /// Plans a fault of links, unless another one is running.

@@ -213,7 +213,7 @@ impl World {
             self.workload.impaired_until = self.workload.impaired_until.max(impaired_until);
             self.sample_instance(slot, index);
             if let Some(exit) = exit {
-                self.end_instance(slot, index, &exit)?;
+                self.end_instance(slot, index, &exit);
             }
         }
         let Slot {
@@ -264,7 +264,7 @@ impl World {
             .timeout(self.workload.lease_max + JOIN_MARGIN)
             .restart_wait(RESTART_DELAY * u32::from(index % 3 == 1))
             .listener(Arc::new(program.clone()));
-        let join = if asks_for_short_lease(index) {
+        let join = if self.workload.has_short_leases && asks_for_short_lease(index) {
             join.lease(SHORT_LEASE)
         } else {
             join
@@ -295,7 +295,7 @@ impl World {
     }
 
     /// Ends a process at once. One slot in three has no sentinel, so only a successor finds its proof.
-    pub(super) fn end_instance(&mut self, slot: usize, index: usize, reason: &str) -> Result {
+    pub(super) fn end_instance(&mut self, slot: usize, index: usize, reason: &str) {
         let members = &mut self.workload.members;
         let mut instance = members[slot].instances.remove(index);
         members[slot].down_until = clock::now() + RESTART_DELAY;
@@ -308,9 +308,8 @@ impl World {
         if let Some(proof) = instance.program.0.lock().proof.take() {
             proof.exit();
         }
-        match slot % 3 {
-            2 => Ok(()),
-            _ => self.run_sentinel(instance.client.host),
+        if slot % 3 != 2 {
+            self.run_sentinel(instance.client.host);
         }
     }
 }

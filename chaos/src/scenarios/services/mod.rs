@@ -1,10 +1,14 @@
 //! Simulation of several services: joined peers and routers on the SDK, against whole nodes with production's defaults.
 //!
 //! A seed draws the services and their faults (`plan`). A run starts them (`script`), and has drills for their exit
-//! proofs (`exits`) and for a `sick_leader`. It then injects the faults (`faults`) and `resizes` while the `operator`
-//! acts, and waits for the recovery. The `invariants` judge what peers and routers did (`evidence`).
+//! proofs (`exits`), a `poison` key and a `sick_leader`. It then injects the faults (`faults`) and `resizes` while the
+//! `operator` acts, and waits for the recovery. The `invariants` judge what peers and routers did (`evidence`).
 //! `truth` compares that with what the operator was told, and has its own `truth_drills`.
+//!
+//! `cuts` is a run of its own with the same services: a table of single cuts, of which none may stop an owner.
+//! `waits` is another: it loses machines, the region or leaders, and limits the time until the keys are served again.
 
+pub mod cuts;
 mod evidence;
 mod exits;
 mod fault_effects;
@@ -16,6 +20,7 @@ mod listener;
 mod member;
 mod operator;
 mod plan;
+mod poison;
 mod resizes;
 mod router;
 mod script;
@@ -23,6 +28,7 @@ mod sick_leader;
 mod truth;
 mod truth_drills;
 mod verdicts;
+pub mod waits;
 mod workload;
 
 use self::{evidence::Activity, operator::Script, plan::Plan, workload::Services};
@@ -82,7 +88,7 @@ pub fn run(seed: u64, options: Options) -> Result<Outcome> {
     let mut drill = Findings::default();
     let played = world.set_up().and_then(|()| {
         world.tempt_sentinel()?;
-        world.poison_key()?;
+        world.poison_key(seed)?;
         world.wait_for_reader()?;
         world.wait_until_all_served()?;
         world.interrupt_service()?;

@@ -6,6 +6,7 @@
 pub mod automatic;
 mod calls;
 mod disasters;
+mod half_broken;
 mod routine;
 
 use std::{collections::BTreeSet, fmt, time::Duration};
@@ -18,7 +19,10 @@ use rand::{
 };
 
 use self::{
-    Action::{AutomaticFailover, Disable, Drain, EmergencyFailover, PlannedFailover, Recover, Recreate, Restore},
+    Action::{
+        AutomaticFailover, Disable, Drain, EmergencyFailover, HungRegion, PlannedFailover, Recover, Recreate, Restore,
+        RolledBackRegion,
+    },
     disasters::Backups,
 };
 use super::{World, faults::Fault, keys::Key};
@@ -28,7 +32,7 @@ use crate::world::{Result, clock, layout::Layout};
 const ATTEMPTS_MAX: usize = 2;
 /// Timeout for an effect that the faults of members and nodes can delay, on top of any wait for leases.
 const EFFECT_TIMEOUT: Duration = Duration::from_secs(120);
-/// The values that `presence.lease` is set to, in seconds. The default is 10.
+/// The values that a lease is set to, in seconds. The default is 10.
 const LEASES_S: [u64; 8] = [1, 2, 2, 3, 5, 20, 30, 60];
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,6 +45,8 @@ enum Action {
     PlannedFailover,
     EmergencyFailover,
     AutomaticFailover,
+    HungRegion,
+    RolledBackRegion,
 }
 
 impl Action {
@@ -49,7 +55,9 @@ impl Action {
             Drain => FaultClass::HandOver,
             Disable | Recreate => FaultClass::Disabling,
             PlannedFailover => FaultClass::ControlPlane,
-            Restore | Recover | EmergencyFailover | AutomaticFailover => FaultClass::Rollback,
+            Restore | Recover | EmergencyFailover | AutomaticFailover | HungRegion | RolledBackRegion => {
+                FaultClass::Rollback
+            }
         }
     }
 
@@ -63,16 +71,28 @@ impl Action {
             PlannedFailover => "planned-failover",
             EmergencyFailover => "emergency-failover",
             AutomaticFailover => "automatic-failover",
+            HungRegion => "hung-region",
+            RolledBackRegion => "rolled-back-region",
         }
     }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum LeaseScope {
+    /// The setting `presence.lease`.
+    Mesh,
+    /// All namespaces of the first service.
+    FirstService,
 }
 
 /// An action, and the events just before it.
 #[derive(Debug, Clone, Copy)]
 struct Step {
     action: Action,
-    /// A new value for `presence.lease`.
+    /// A new lease.
     lease: Option<Duration>,
+    /// The place in which the lease is changed.
+    scope: LeaseScope,
     /// A fault for the owner of the shard that the action is about.
     fault: Option<Fault>,
 }
@@ -88,7 +108,13 @@ impl Script {
         let (layout, disasters): (_, &[&[Action]]) = match rng.random_range(0..10) {
             roll if has_regions => (
                 [[3, 1, 0], [3, 3, 0], [3, 1, 1]][roll as usize % 3],
-                &[&[AutomaticFailover], &[Recover], &[Restore]],
+                &[
+                    &[AutomaticFailover],
+                    &[Recover],
+                    &[Restore],
+                    &[HungRegion],
+                    &[RolledBackRegion],
+                ],
             ),
             0..4 => ([3, 0, 0], &[&[]]),
             4..6 => ([3, 0, 0], &[&[Restore], &[Restore, Restore], &[Restore, Restore]]),
@@ -115,11 +141,20 @@ impl Script {
         let step = |action| Step {
             action,
             lease: rng.random_bool(0.5).then(|| Duration::from_secs(pick(rng, &LEASES_S))),
+            scope: LeaseScope::Mesh,
             fault: rng.random_bool(0.7).then(|| pick(rng, &faults)),
         };
+        let mut steps = Vec::from_iter(actions.into_iter().map(step));
+
+        // Drawn last, so that the seeds that tests name keep their actions.
+        for step in &mut steps {
+            if step.lease.is_some() && rng.random() {
+                step.scope = LeaseScope::FirstService;
+            }
+        }
         Self {
             layout: Layout(layout),
-            steps: actions.into_iter().map(step).collect(),
+            steps,
         }
     }
 
@@ -158,6 +193,8 @@ impl Step {
             PlannedFailover => disasters::hand_over(world, self),
             EmergencyFailover => disasters::take_over(world, self),
             AutomaticFailover => automatic::lose_region(world, |world| self.prepare(world).map(drop)).map(|()| true),
+            HungRegion => half_broken::hang_disks(world, self).map(|()| true),
+            RolledBackRegion => half_broken::roll_back_disks(world, self).map(|()| true),
         }
     }
 
@@ -177,12 +214,12 @@ impl Step {
     ///
     /// After the move, neither a backup nor a new placement gives the shard to the victim, so a rival owner can appear.
     fn prepare(self, world: &mut World) -> Result<Key> {
-        let before = calls::lease(world)?;
+        let before = routine::lease(world, self.scope)?;
         if let Some(lease) = self.lease.filter(|lease| *lease > before) {
-            routine::set_lease(world, "longer-lease", lease)?;
+            routine::set_lease(world, self.scope, "longer-lease", lease)?;
             world.advance(before / 2)?;
         }
-        calls::expect(world, before, "a shard to be served", |world| {
+        calls::expect(world, world.workload.lease_max, "a shard to be served", |world| {
             !self.targets(world).is_empty()
         })?;
         let (member, key) = self
@@ -192,7 +229,7 @@ impl Step {
             .ok_or("no shard is served")?;
         let member = routine::move_away(world, member, &key)?;
         if let Some(fault) = self.fault {
-            let lease = calls::lease(world)?;
+            let lease = routine::lease(world, self.scope)?;
             // A stuck watch tests a deletion only if it lasts until the new namespace has owners.
             let least = match (self.action, fault) {
                 (Recreate, Fault::LostWatch) => lease + Duration::from_secs(20),
@@ -202,7 +239,7 @@ impl Step {
             world.inject(fault, member, duration)?;
         }
         if let Some(lease) = self.lease.filter(|lease| *lease < before) {
-            routine::set_lease(world, "shorter-lease", lease)?;
+            routine::set_lease(world, self.scope, "shorter-lease", lease)?;
         }
         Ok(key)
     }
@@ -214,6 +251,7 @@ impl Step {
         let keys = &BTreeSet::from_iter(&world.workload.evidence.keys);
         let owners = members.iter().enumerate();
         owners
+            .filter(|(_, member)| self.scope == LeaseScope::Mesh || member.service == members[0].service)
             .filter(|(_, member)| self.action != Drain || has_sibling(&member.service))
             .flat_map(|(index, member)| {
                 let served = keys.iter().copied().filter(|key| member.serves(key));
@@ -232,7 +270,7 @@ impl fmt::Display for Step {
         f.write_str(self.action.name())?;
         self.lease
             .iter()
-            .try_for_each(|lease| write!(f, " + lease {lease:?}"))?;
+            .try_for_each(|lease| write!(f, " + lease {lease:?} of {:?}", self.scope))?;
         self.fault.iter().try_for_each(|fault| write!(f, " + {fault:?}"))
     }
 }

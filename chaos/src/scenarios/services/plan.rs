@@ -84,14 +84,24 @@ impl Plan {
             };
             (fault, strength)
         };
-        Self {
+        let mut plan = Self {
             services,
             namespaces,
             faults: kinds.into_iter().map(strength).collect(),
             storm: Duration::from_secs(rng.random_range(40..=60)),
             request_max: Duration::from_millis(pick(rng, &[30, 300, 2_000])),
             move_pause_max: Duration::from_secs(pick(rng, &[1, 3, 6])),
+        };
+
+        // Drawn last, so that the seeds that tests name keep their other faults.
+        if rng.random_ratio(1, 3) {
+            let strength = Strength {
+                pause_max: pause * 6,
+                length_max: Duration::from_secs(40),
+            };
+            plan.faults.push((Fault::LeaderCut, strength));
         }
+        plan
     }
 }
 

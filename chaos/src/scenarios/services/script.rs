@@ -42,7 +42,7 @@ impl World {
         self.run_until(PHASE_TIMEOUT, "every shard to be served", Self::is_all_served)
     }
 
-    fn is_all_served(&self) -> bool {
+    pub(super) fn is_all_served(&self) -> bool {
         let evidence = &self.workload.evidence;
         evidence.keys.iter().all(|key| evidence.is_served(key))
     }

@@ -62,18 +62,20 @@ impl World {
         let slot = self.workload.members.iter().position(|one| !one.shards().is_empty());
         let peer = [self.workload.members[slot.ok_or("no peer has a shard")?].host];
         let servers = self.layout.servers();
+        let outside = Vec::from_iter(servers.iter().copied().filter(|host| !nodes.contains(host)));
         self.cut(&peer, &servers);
-        self.advance(2 * SECOND)?;
+        self.advance(3 * SECOND / 2)?;
+
+        // The lease must outlast the suspicion's delay, and then end and return within 5 s of the hang below. After
+        // that time the leader stops renewing it.
+        self.cut(&nodes, &outside);
+        self.advance(3 * SECOND / 2)?;
+
         // The remaining majority confirms the leader, but commits nothing without its disk.
         let mut effects = Vec::from_iter(self.hit_node(Fault::HungDisk, leader));
         for node in nodes.iter().filter(|node| **node != leader).take(nodes.len() / 2) {
             effects.extend(self.hit_node(Fault::NodeFreeze, *node));
         }
-        self.advance(2 * SECOND)?;
-        self.cut(
-            &nodes,
-            &Vec::from_iter(servers.iter().copied().filter(|host| !nodes.contains(host))),
-        );
         let has_lapsed = self.wait_for(15 * SECOND, |world| !world.observer.is_serving(active))?;
         self.heal()?;
         let has_resumed = self.wait_for(5 * SECOND, |world| world.observer.is_serving(active))?;

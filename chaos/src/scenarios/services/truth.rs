@@ -239,11 +239,7 @@ impl World {
         let rules = accounts.check().map(|(name, checks)| {
             let mut findings = Findings::default();
             for check in checks {
-                let miss = check.err();
-                if miss.as_ref().is_some_and(|miss| miss.has_overlapping_faults) {
-                    findings.status_misses += 1;
-                }
-                findings.check(miss.is_none(), || miss.map(|miss| miss.text).unwrap_or_default());
+                findings.check(check.is_ok(), || check.err().unwrap_or_default());
             }
             (name, findings)
         });

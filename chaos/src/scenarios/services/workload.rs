@@ -52,8 +52,10 @@ pub(super) struct Services {
     /// The names of the acknowledged resizes that are not counted yet.
     pub resizes: Arc<Mutex<Vec<&'static str>>>,
     pub request_max: Duration,
-    /// The longest `presence.lease` so far.
+    /// The longest lease so far, of the mesh or of a namespace.
     pub lease_max: Duration,
+    /// False if no peer asks for a lease of its own.
+    pub has_short_leases: bool,
     /// The time until which the mesh grants no leases, as after a restore.
     pub paused_until: Duration,
     /// The time until which a listener's or a request's fault may keep a shard from being served.
@@ -95,6 +97,7 @@ impl Services {
             resizes: Arc::default(),
             request_max: plan.request_max,
             lease_max: LEASE,
+            has_short_leases: true,
             paused_until: Duration::ZERO,
             impaired_until: Duration::ZERO,
             spares_nodes: false,

@@ -8,8 +8,6 @@ use std::{
     time::Duration,
 };
 
-use crate::seeds::STATUS_MISSED;
-
 /// A finished simulation.
 pub(super) struct Entry {
     pub scenario: String,
@@ -24,11 +22,6 @@ pub(super) struct Entry {
 impl Entry {
     pub fn has_held(&self) -> bool {
         self.verdict == "held"
-    }
-
-    /// The status does not meet its contract under overlapping faults in every seed, so such a miss fails no campaign.
-    pub fn has_failed(&self) -> bool {
-        !self.has_held() && self.verdict != STATUS_MISSED
     }
 }
 

@@ -62,28 +62,6 @@ fn resumed_run_skips_the_finished_seeds_of_its_code_and_remembers_failures() {
 }
 
 #[test]
-fn miss_of_the_status_is_listed_and_fails_no_campaign() {
-    let file = record("");
-    let mut out = Vec::new();
-    let passed = run_with(&options(&file, 2, &[Scenario::Services]), &mut out, |_, seed| {
-        Ok(Output {
-            status: ExitStatus::from_raw(if seed == 0 { 4 << 8 } else { 0 }),
-            stdout: b"the report\n".to_vec(),
-            stderr: Vec::new(),
-        })
-    });
-
-    let out = String::from_utf8(out).unwrap();
-    assert!(passed.unwrap(), "{out}");
-    assert!(
-        out.starts_with("services --seed 0: status missed\nthe report\n"),
-        "{out}"
-    );
-    assert!(out.contains("| all | 2 | 1 | 0 | 1 |"), "{out}");
-    assert!(out.ends_with("services --seed 0: status missed\n"), "{out}");
-}
-
-#[test]
 fn scenario_with_the_least_time_runs_next_and_scripts_take_turns() {
     let file = record("new\trun\trun\t0\t3600000\theld\n");
     let scripts = Scenario::Scripts.commands().len();

@@ -28,10 +28,15 @@ fn correct() -> Vec<Write> {
 }
 
 fn checked(writes: &[Write]) -> Record {
+    checked_with(writes, &BTreeSet::new())
+}
+
+fn checked_with(writes: &[Write], overlapping: &BTreeSet<String>) -> Record {
     let mut record = Record::default();
     let expected = Expectations {
         workload: "ownership",
         keys: &["k".into()],
+        overlapping,
         peers: &["rust".into(), "python".into()],
         healed_us: 25_000_000,
         ended_us: 85_000_000,
@@ -69,6 +74,19 @@ fn correct_history_passes_with_one_span_per_tenure() {
         tenures,
         [("rust", 600), ("python", 1_200), ("python", 12_300), ("rust", 30_300)]
     );
+}
+
+#[test]
+fn overlap_allows_two_owners_but_no_shared_token() {
+    let overlapping = BTreeSet::from(["k".to_owned()]);
+    let mut writes = correct();
+    writes.insert(3, write("rust", 1, (1, 5), [800, 801, 1_000]));
+    assert_eq!(checked(&writes).violations.len(), 2);
+    assert!(checked_with(&writes, &overlapping).passed());
+
+    writes[3].token = (1, 6);
+    let violations = checked_with(&writes, &overlapping).violations;
+    assert_eq!(violations[0].guarantee, "one writer per token");
 }
 
 #[test]

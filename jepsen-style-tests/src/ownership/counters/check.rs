@@ -5,7 +5,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Commit, History, Reply, Update};
+use super::{Commit, History, Reply, Update, service_of};
 use crate::{
     ownership::{
         fleet::{CONTROL, Mode},
@@ -27,6 +27,8 @@ pub(super) struct Tally {
     unknown: usize,
     /// Commits and acknowledged updates that the final values do not include.
     pub(super) lost: u64,
+    /// Acknowledged updates that a kill or a partition kept from being saved.
+    excused: usize,
     /// Number of times that a key came back to an agent after another had changed it.
     returns: usize,
     pub(super) refusals: usize,
@@ -57,14 +59,15 @@ pub(super) fn check(workload: &str, history: &History, modes: &[Mode], record: &
         }
         record.checked.push(format!(
             "{workload}, service `{service}`: {} updates lost; {} acknowledged, {} of them forwarded; {} failed, {} unknown; \
-             {} returns of a key; the store refused {} calls",
+             {} returns of a key; the store refused {} calls; faults excuse {} unsaved updates",
             tally.lost, tally.acknowledged, tally.forwarded, tally.failed, tally.unknown, tally.returns, tally.refusals,
+            tally.excused,
         ));
     }
 }
 
 pub(super) fn check_service(history: &History, service: &str) -> (Tally, Vec<Violation>) {
-    let is_own = |key: &str| key.split('/').next() == Some(service);
+    let is_own = |key: &str| service_of(key) == service;
     let (mut tally, mut violations) = (Tally::default(), Vec::new());
     let mut applied = BTreeMap::<(usize, &str), Vec<&Commit>>::new();
     for (key, counter) in history.counters.iter().filter(|(key, _)| is_own(key)) {
@@ -90,10 +93,14 @@ pub(super) fn check_service(history: &History, service: &str) -> (Tally, Vec<Vio
             Some(Outcome::Unknown) | None => tally.unknown += 1,
         }
         let is_unsaved = commits.is_empty() && update.reply.outcome() == Some(Outcome::Served);
-        match history.arrivals.get(&index).filter(|_| is_unsaved) {
-            Some(process) if history.killed_unsaved.contains(process) => {}
-            Some(process) => unsaved.push((index, update, process)),
-            None => violations.extend(mismatch(index, update, &commits)),
+        if is_unsaved && let Some(arrival) = history.arrivals.get(&index) {
+            if history.excuses_loss(update, arrival.process) {
+                tally.excused += 1;
+            } else {
+                unsaved.push((index, update, arrival.process));
+            }
+        } else {
+            violations.extend(mismatch(index, update, &commits));
         }
     }
     tally.lost += unsaved.len() as u64;

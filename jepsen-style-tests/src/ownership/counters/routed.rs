@@ -16,7 +16,7 @@ use super::{
 use crate::{
     Result,
     error::Doing as _,
-    nemesis::Fault,
+    fault::Fault,
     ownership::{ELASTIC, fleet::Peer, keys},
     record::{Record, Span, Violation},
     workload::Setup,

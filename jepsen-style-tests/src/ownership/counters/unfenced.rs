@@ -4,34 +4,38 @@ use std::{collections::BTreeSet, convert::Infallible, time::Duration};
 
 use tokio::time::{sleep, timeout};
 
-use super::{Counters, History, Journal, PAUSE_MS_MAX, Reply, check, send};
+use super::{Counters, History, Journal, PAUSE_MS_MAX, Reply, check, runs, send, struck};
 use crate::{
     Result,
-    nemesis::Fault,
+    fault::Fault,
     ownership::{
         fleet::{Mode, Peer, Program},
-        keys,
+        keys, per_key,
     },
     record::Record,
     workload::Setup,
 };
 
 /// The time for which a client waits. It outlasts the defaults of `--hold` and `--response-timeout` together.
-const PATIENCE: Duration = Duration::from_secs(75);
+pub(super) const PATIENCE: Duration = Duration::from_secs(75);
 
 /// The longest time after which the client of a long poll leaves, in milliseconds. The service never responds.
 const POLL_MS_MAX: u64 = 40_000;
 
 impl Counters {
-    /// Starts a store that checks no tokens, and the clients. Each agent of a service with long polls gets one poller.
+    /// Starts the clients, and a store that fences only the services with `overlap`. Each agent of a service with long
+    /// polls gets one poller, and the rare keys get one client.
     pub(in crate::ownership) fn without_fencing(setup: &Setup, peers: &[Peer], modes: Vec<Mode>) -> Result<Self> {
         let check = move |history: &History, record: &mut Record| {
             modes.iter().for_each(|mode| report_habits(history, mode, record));
             check::check("habits", history, &modes, record);
             check_cuts(history, record);
+            struck::check_neighbours(history, record);
+            runs::check(history, record);
         };
         let mut counters = Self::start(setup, "habits", "update of a service with habits", Box::new(check))?;
-        counters.journal.history.lock().is_unfenced = true;
+        let exclusive = peers.iter().filter(|peer| !peer.overlaps());
+        counters.journal.history.lock().unfenced = exclusive.map(|peer| peer.service).collect();
         counters.start_clients(setup, peers, PATIENCE, PATIENCE);
         for peer in peers
             .iter()
@@ -45,7 +49,19 @@ impl Counters {
                 counters.clients.spawn_on(poller, &setup.runtime);
             }
         }
+        counters.start_visitor(setup, peers);
         Ok(counters)
+    }
+
+    fn start_visitor(&mut self, setup: &Setup, peers: &[Peer]) {
+        let mut agents = Vec::new();
+        for peer in peers.iter().filter(|peer| peer.service == per_key::SERVICE) {
+            if let Program::Agent { listen, .. } = &peer.program {
+                agents.push((peer.name.clone(), listen.clone()));
+            }
+        }
+        self.clients
+            .spawn_on(self.journal().run_visitor(agents), &setup.runtime);
     }
 
     pub(in crate::ownership) fn stop_clients(&mut self) {
@@ -74,7 +90,8 @@ impl Journal {
 
 fn report_habits(history: &History, mode: &Mode, record: &mut Record) {
     let (service, habits) = (mode.service, mode.habits.unwrap_or_default());
-    let names = Vec::from_iter(habits.arguments().chain(habits.wrapper.first().copied()));
+    let mut names = Vec::from_iter(habits.arguments().chain(habits.wrapper.first().copied()));
+    names.extend(habits.overlaps.then_some("overlap"));
     record
         .checked
         .push(format!("habits, service `{service}`: has [{}]", names.join(", ")));
@@ -86,16 +103,17 @@ fn report_habits(history: &History, mode: &Mode, record: &mut Record) {
 }
 
 /// Finds each key's first update that reached a service, and whose waiting client did not get the response.
-fn check_cuts(history: &History, record: &mut Record) {
+pub(super) fn check_cuts(history: &History, record: &mut Record) {
     let (kill, mut reported) = (Fault::KillMember.to_string(), BTreeSet::new());
     for (index, update) in history.updates.iter().enumerate() {
         let mut kills = record.faults.iter().filter(|fault| fault.lane == kill);
         if matches!(update.reply, Reply::Cut | Reply::Status(502 | 504))
             && history.arrivals.contains_key(&index)
             && !kills.any(|kill| kill.from_us <= update.ended_us && update.began_us <= kill.until_us)
+            && !history.met_end_of_lease(index)
             && reported.insert(&update.key)
         {
-            let problem = "reached a service, and was cut although no agent was killed";
+            let problem = "reached a service, and was cut although its agent was neither killed nor cut off";
             record
                 .violations
                 .push(check::violation("no cut request", problem, index, update, &[]));
@@ -105,7 +123,10 @@ fn check_cuts(history: &History, record: &mut Record) {
 
 #[cfg(test)]
 mod tests {
-    use super::{super::Update, *};
+    use super::{
+        super::{Arrival, Update},
+        *,
+    };
     use crate::record::Span;
 
     /// Returns true if an update from 10 to 20 µs is a violation, with a fault at `at_us`.
@@ -118,7 +139,9 @@ mod tests {
             ended_us: 20,
             reply,
         });
-        history.arrivals.extend(has_arrived.then_some((0, 1)));
+        history
+            .arrivals
+            .extend(has_arrived.then_some((0, Arrival { process: 1, at_us: 10 })));
         record.faults.push(Span {
             lane: fault.to_string(),
             from_us: at_us,

@@ -5,8 +5,16 @@ settings:
 namespaces:
   carts:
     cutBits: 16
+    key:
+    - path:2
+    - header:x-cart
+    lease: 30s
     readersMax: 2
+    reads:
+    - GET
     service: carts
+    streams:
+    - GET:/poll
   orders:
     approvals: operator
     band: 10%

@@ -189,6 +189,34 @@ fn certificate_outside_its_validity_is_refused_with_date_and_cure() {
 }
 
 #[test]
+fn node_and_witness_whose_clock_is_behind_exit_so_that_their_units_restart_them() {
+    let lone = Lone::new();
+    lone.configure_witness();
+    let clock = harness::Clock::make(lone.directory.path()).unwrap();
+    clock.set(-30 * 86_400).unwrap();
+
+    for (line, unit) in [
+        ("--config node.toml", "meshkit-node.service"),
+        ("witness --config witness.toml", "meshkit-witness.service"),
+    ] {
+        let output = lone.command(line).envs(clock.environment()).output().unwrap();
+        assert_mentions(&String::from_utf8_lossy(&output.stderr), &["not valid before", "clock"]);
+
+        let unit = fs::read_to_string(harness::root().join("deploy/systemd").join(unit)).unwrap();
+        let setting = unit
+            .lines()
+            .find_map(|line| line.strip_prefix("RestartPreventExitStatus="));
+        let mut not_restarted = setting.unwrap().split(' ').chain(["0"]);
+        let code = output.status.code().unwrap().to_string();
+        assert!(
+            !not_restarted.any(|listed| listed == code),
+            "`{line}` exits with {code}"
+        );
+    }
+    lone.boot_until("meshkit-node init --config FILE");
+}
+
+#[test]
 fn certificate_without_the_api_host_causes_a_warning() {
     let lone = Lone::new();
     lone.run_line(ISSUE_NODE, 0);

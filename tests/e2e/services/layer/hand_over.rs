@@ -8,14 +8,18 @@ use std::{
     time::Duration,
 };
 
-use harness::{SOON, api::clients::wait, wait_until};
+use harness::{
+    SOON,
+    api::clients::{client, wait},
+    wait_until,
+};
 use meshkit::{
     Peer,
     layer::{Options, ShardLayer},
 };
 
 use super::{LayeredService, send};
-use crate::services::agents::PATIENCE;
+use crate::services::{agents::PATIENCE, run};
 
 #[test]
 fn layer_logs_requests_and_counts_keys_if_asked() {
@@ -145,4 +149,37 @@ fn a_hand_over_waits_for_the_body_of_a_response_whose_client_has_left() {
     wait(owner.layer.leave()).unwrap();
     assert_eq!(send(&other.address, "/count/k").0, 200);
     assert_eq!(fleet.store.counts.lock().unwrap()["k"], 3);
+}
+
+#[test]
+fn slow_handler_finishes_when_an_overlapping_hand_over_does_not_wait() {
+    let fleet = LayeredService::with_flags("--shards 1 --hand-off overlap");
+    // The handler takes 3 s, which is three times the drain.
+    let owner = fleet.start(Duration::from_secs(1));
+    wait_until(SOON, "the shard", || owner.layer.member().claim("k").is_some()).unwrap();
+    let other = fleet.start(SOON);
+    wait(other.layer.member().placeable());
+
+    thread::scope(|scope| {
+        let slow = scope.spawn(|| send(&owner.address, "/late/k"));
+        wait_until(SOON, "the request", || {
+            owner.layer.metrics().contains(r#"outcome="local"} 1"#)
+        })
+        .unwrap();
+        wait(owner.layer.leave()).unwrap();
+        assert_eq!(slow.join().unwrap(), (200, "saved".to_owned()));
+    });
+    assert!(other.layer.member().claim("k").is_some());
+}
+
+#[test]
+fn layer_takes_its_key_from_the_namespace_and_may_not_contradict_it() {
+    let fleet = LayeredService::new(1);
+    run(&fleet.mesh, "namespaces policy web --key path:2 --yes");
+    let server = fleet.start_with(SOON, |options| options.keys.clear());
+    assert_eq!(send(&server.address, "/echo/k").0, 200);
+
+    let join = Peer::join("web", "127.0.0.1:1").client(client(&fleet.mesh, "admin"));
+    let refusal = wait(ShardLayer::join(join, Options::key("path:1"))).err().unwrap();
+    assert!(refusal.detail().contains("declares `--key path:2`"), "{refusal}");
 }

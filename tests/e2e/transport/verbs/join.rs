@@ -1,4 +1,4 @@
-//! Rows for joining and leaving.
+//! Rows for the calls of a joined peer.
 
 use harness::api::records::unique;
 use serde_json::json;
@@ -9,7 +9,7 @@ use super::{
 };
 
 const SERVICE: &str = "verbs-service";
-/// The name under which every `LeavePeer` case joins.
+/// The name under which every `LeavePeer` and `ReportUnsaved` case joins.
 pub const LEAVER: &str = "verbs-leaver";
 
 pub fn rows() -> Vec<Row> {
@@ -18,6 +18,11 @@ pub fn rows() -> Vec<Row> {
             "JoinPeer",
             joining,
             Rule::By(|world| outdated(joining(world)), "revision_mismatch", OUTDATED),
+        ),
+        command(
+            "ReportUnsaved",
+            reporting,
+            Rule::By(|world| outdated(reporting(world)), "revision_mismatch", OUTDATED),
         ),
         command(
             "LeavePeer",
@@ -46,4 +51,10 @@ fn leaving(world: &World<'_>) -> Ask {
     Ask::new(json!({ "id": LEAVER }), format!("peer/{LEAVER}"))
         .by("joined")
         .with("authorization", format!("Bearer {}", joined.str("secret")))
+}
+
+fn reporting(world: &World<'_>) -> Ask {
+    // A report that equals the last one would count as its retry.
+    let all_keys = json!([{ "first": "0".repeat(16), "last": "f".repeat(16) }]);
+    leaving(world).and(json!({ "namespace": SERVICE, "ranges": all_keys, "detail": unique("killed") }))
 }

@@ -168,6 +168,7 @@ pub fn rejected(ask: fn(&World<'_>) -> Ask, code: &'static str) -> Rule {
 pub fn reads() -> Vec<Row> {
     vec![
         read("Heartbeat", |_| Ask::new(json!({ "id": TARGET }), "").by("peer")),
+        read("ReportRequests", |_| of_namespace("rests")),
         read("ListPresence", |_| Ask::new(json!({ "limit": 3 }), "")),
         read("ListShardLoads", |_| {
             Ask::new(json!({ "namespace": "acts", "limit": 3 }), "")
@@ -180,6 +181,7 @@ pub fn reads() -> Vec<Row> {
         }),
         read("ListNamespaces", |_| Ask::new(json!({ "limit": 3 }), "")),
         read("GetNamespace", |_| of_namespace("rests")),
+        read("GetForwardingKey", |_| of_namespace("rests")),
         read("ListShards", |_| Ask::new(json!({ "limit": 3, "owner": "acts-1" }), "")),
         read("GetShard", resting),
         read("LocateShard", |_| {

@@ -1,7 +1,11 @@
 //! The checker accepts a truthful account, and rejects each falsified one.
 
 use prost_types::Timestamp;
-use proto::v1::{Serving, key_timeline::Outage, serving::State};
+use proto::v1::{
+    Serving,
+    key_timeline::{Outage, UnwatchedPeriod},
+    serving::State,
+};
 
 use super::*;
 
@@ -41,8 +45,8 @@ fn explain<'a>(accounts: &'a mut Accounts, from: i64, until: i64, cause: &str) -
     timeline
 }
 
-/// Returns accounts in which a key is down from 20 s to 50 s, and all is true.
-fn truthful() -> Accounts {
+/// Returns the rules that are violated after a change. Before it, a key is down from 20 s to 50 s, and all is true.
+fn violated(change: impl FnOnce(&mut Accounts)) -> Vec<&'static str> {
     let mut accounts = Accounts {
         services: [("orders".to_owned(), "shop".to_owned())].into(),
         gaps: vec![Gap {
@@ -67,12 +71,6 @@ fn truthful() -> Accounts {
         ..Accounts::default()
     };
     explain(&mut accounts, 19, 49, "owner_crashed");
-    accounts
-}
-
-/// Returns the rules that are violated after a change to the truthful accounts.
-fn violated(change: impl FnOnce(&mut Accounts)) -> Vec<&'static str> {
-    let mut accounts = truthful();
     change(&mut accounts);
     let rules = accounts
         .check()
@@ -143,26 +141,91 @@ fn fault_explains_an_outage_that_has_continued_it_without_a_break() {
     }
 }
 
-#[test]
-fn miss_has_overlapping_faults_only_if_two_act_at_once_during_its_outage() {
-    // The first fault is in effect from 20 s to 55 s, and each fault for 10 s beyond its end.
-    for (second_fault, expected) in [
-        (None, false),
-        (Some(period(30, 31)), true),
-        (Some(period(5, 10)), true),
-        (Some(period(5, 9)), false),
-        (Some(period(52, 60)), false),
-    ] {
-        let mut accounts = truthful();
-        if let Some(during) = second_fault.clone() {
-            let first = accounts.faults[0].clone();
-            accounts.faults.push(Injection { during, ..first });
-        }
-        accounts.statuses.push(sample(35, "notice", "shop"));
-        explain(&mut accounts, 45, 50, "owner_crashed");
+/// Adds a fault of the nodes. The first fault is in effect from 20 s to 55 s, and each for 10 s beyond its end.
+fn disturb_leader(accounts: &mut Accounts, during: Period) {
+    accounts.faults.push(Injection {
+        class: FaultClass::ControlPlane,
+        during,
+        ..accounts.faults[0].clone()
+    });
+}
 
-        let checks = accounts.check().into_iter().flat_map(|(_, checks)| checks);
-        let overlaps = checks.filter_map(Result::err).map(|miss| miss.has_overlapping_faults);
-        assert_eq!(Vec::from_iter(overlaps), [expected; 2], "{second_fault:?}");
+fn list_unwatched(timeline: &mut KeyTimeline, from: i64, until: i64) {
+    let [since, until] = [from, until].map(|seconds| Some(Timestamp { seconds, nanos: 0 }));
+    timeline.unwatched.push(UnwatchedPeriod { since, until });
+}
+
+#[test]
+fn status_has_fifteen_seconds_only_if_two_faults_act_at_once() {
+    for (second_fault, healthy_at, holds) in [
+        (period(30, 31), 34, true),
+        (period(30, 31), 35, false),
+        (period(5, 10), 34, true),
+        (period(5, 9), 34, false),
+        (period(52, 60), 34, false),
+    ] {
+        let rules = violated(|accounts| {
+            disturb_leader(accounts, second_fault.clone());
+            accounts.statuses.push(sample(healthy_at, "notice", "shop"));
+        });
+        assert_eq!(
+            rules,
+            Vec::from_iter((!holds).then_some("outage-reported")),
+            "{second_fault:?}"
+        );
+    }
+}
+
+#[test]
+fn neither_a_second_victim_nor_a_fault_of_another_service_is_an_overlap() {
+    for (service, during) in [(None, period(20, 45)), (Some("other".to_owned()), period(30, 31))] {
+        let rules = violated(|accounts| {
+            let first = accounts.faults[0].clone();
+            accounts.faults.push(Injection {
+                service,
+                during,
+                ..first
+            });
+            accounts.statuses.push(sample(34, "notice", "shop"));
+        });
+        assert_eq!(rules, ["outage-reported"]);
+    }
+}
+
+#[test]
+fn under_overlapping_faults_a_long_hole_must_be_listed_as_unwatched_and_any_cause_will_do() {
+    for (from, until, unwatched_until, holds) in [
+        (34, 50, None, true),
+        (35, 50, None, false),
+        (45, 50, Some(31), true),
+        (45, 50, Some(30), false),
+        (20, 64, None, true),
+        (20, 65, None, false),
+    ] {
+        let rules = violated(|accounts| {
+            disturb_leader(accounts, period(22, 44));
+            let timeline = explain(accounts, from, until, "disabled");
+            unwatched_until.inspect(|until| list_unwatched(timeline, 2, *until));
+        });
+        assert_eq!(
+            rules,
+            Vec::from_iter((!holds).then_some("outage-explained")),
+            "{from} {until}"
+        );
+    }
+}
+
+#[test]
+fn unwatched_period_needs_a_disturbed_leader_and_ends_soon_after_the_recovery() {
+    for (from, until, holds) in [(80, 110, true), (80, 134, true), (80, 135, false), (60, 99, false)] {
+        let rules = violated(|accounts| {
+            disturb_leader(accounts, period(100, 105));
+            list_unwatched(explain(accounts, 19, 49, "owner_crashed"), from, until);
+        });
+        assert_eq!(
+            rules,
+            Vec::from_iter((!holds).then_some("uncertainty-ends")),
+            "{from} {until}"
+        );
     }
 }

@@ -2,10 +2,9 @@
 
 use std::time::Duration;
 
-use prost_types::Timestamp;
 use proto::v1::{KeyTimeline, Serving, serving::State};
 
-use super::{Accounts, Checks, Gap, OUTAGE, Period, length, overlap};
+use super::{Accounts, Checks, Gap, OUTAGE, OUTAGE_UNDER_OVERLAP, Period, RECORDED_WITHIN, length, overlap};
 
 /// The default of `presence.suspect_after`. The mesh cannot notice a shorter silence.
 const HOLE_MAX: Duration = Duration::from_secs(5);
@@ -14,6 +13,7 @@ const HOLE_MAX: Duration = Duration::from_secs(5);
 struct Explanation<'a> {
     /// Each cause, with the period until the next one.
     causes: Vec<(Period, &'a Serving)>,
+    unwatched: Vec<Period>,
     unknown: &'a [String],
     /// The periods whose history was cut off. They count only if the timeline admits that something is unknown.
     lost: &'a [Period],
@@ -26,7 +26,7 @@ pub(super) fn check(accounts: &Accounts) -> Checks {
         let explanation = Explanation::new(accounts, timeline);
         explanation.check_shown(accounts, gap).map_err(|problem| {
             let (faults, shown) = (accounts.describe_faults(gap), explanation.describe(&gap.during));
-            accounts.miss(&gap.during, format!("{gap}, but `why` {problem}; {faults}; {shown}"))
+            format!("{gap}, but `why` {problem}; {faults}; {shown}")
         })
     });
     let real = accounts.timelines.iter().map(|((namespace, key), timeline)| {
@@ -36,29 +36,29 @@ pub(super) fn check(accounts: &Accounts) -> Checks {
             .filter(|gap| gap.namespace == *namespace && gap.key == *key);
         let gaps = Vec::from_iter(gaps.map(|gap| gap.during.clone()));
         let explanation = Explanation::new(accounts, timeline);
-        explanation.invented(&gaps).map_or(Ok(()), |served| {
-            let shown = explanation.describe(&served);
-            let text = format!("{namespace}/{key} was served during {served:.1?}, but `why` denies it; {shown}");
-            Err(accounts.miss(&served, text))
-        })
+        explanation
+            .invented(accounts, namespace, &gaps)
+            .map_or(Ok(()), |served| {
+                let shown = explanation.describe(&served);
+                Err(format!(
+                    "{namespace}/{key} was served during {served:.1?}, but `why` denies it; {shown}"
+                ))
+            })
     });
     shown.chain(real).collect()
 }
 
 impl<'a> Explanation<'a> {
     fn new(accounts: &'a Accounts, timeline: &'a KeyTimeline) -> Self {
-        let time = |at: Option<Timestamp>| {
-            let at = at.or(timeline.to).unwrap_or_default();
-            Duration::new(at.seconds.unsigned_abs(), at.nanos.unsigned_abs()).saturating_sub(accounts.origin)
-        };
         let mut causes = Vec::new();
         for outage in &timeline.outages {
             let ends = outage.later_causes.iter().map(|next| next.since).chain([outage.until]);
             let all = outage.serving.iter().chain(&outage.later_causes).zip(ends);
-            causes.extend(all.map(|(serving, end)| (time(serving.since)..time(end), serving)));
+            causes.extend(all.map(|(serving, end)| (accounts.period(timeline, serving.since, end), serving)));
         }
         Self {
             causes,
+            unwatched: accounts.unwatched(timeline),
             unknown: &timeline.unknown,
             lost: if timeline.unknown.is_empty() {
                 &[]
@@ -69,8 +69,15 @@ impl<'a> Explanation<'a> {
     }
 
     fn check_shown(&self, accounts: &Accounts, gap: &Gap) -> Result<(), String> {
-        let shown = self.causes.iter().map(|(period, _)| period);
-        let holes = subtract(&gap.during, shown.chain(self.lost));
+        let shown = self.causes.iter().map(|(period, _)| period).chain(self.lost);
+        // A leader that is lost right after an outage has not recorded it yet.
+        if accounts.has_overlapping_faults(&gap.namespace, &(gap.during.start..gap.during.end + RECORDED_WITHIN)) {
+            let mut holes = subtract(&gap.during, shown.chain(&self.unwatched));
+            holes.retain(|hole| length(hole) >= OUTAGE_UNDER_OVERLAP);
+            return holes.first().map_or(Ok(()), |hole| Err(format!("omits {hole:.1?}")));
+        }
+
+        let holes = subtract(&gap.during, shown);
         let is_too_long = |hole: &Period| {
             let mut faults = accounts.faults.iter().filter(|fault| overlap(&fault.during, hole));
             // Heartbeats are not replicated, so a new leader counts a peer's silence anew.
@@ -94,13 +101,13 @@ impl<'a> Explanation<'a> {
     }
 
     /// Returns a period as long as an outage in which the key is shown as unserved, although clients reached it.
-    fn invented(&self, gaps: &[Period]) -> Option<Period> {
+    fn invented(&self, accounts: &Accounts, namespace: &str, gaps: &[Period]) -> Option<Period> {
         let unserved = self
             .causes
             .iter()
             .filter(|(_, serving)| serving.state() == State::Unserved);
         let mut served = unserved.flat_map(|(period, _)| subtract(period, gaps.iter().chain(self.lost)));
-        served.find(|period| length(period) >= OUTAGE)
+        served.find(|period| length(period) >= accounts.tolerance(namespace, period))
     }
 
     fn describe(&self, around: &Period) -> String {
@@ -110,8 +117,8 @@ impl<'a> Explanation<'a> {
             .map(|(period, serving)| format!("{period:.1?} {:?} {} {}", serving.state(), serving.cause, serving.peer));
         let causes = Vec::from_iter(causes).join(", ");
         format!(
-            "shown: [{causes}]; lost: {:.1?}; unknown: {:?}",
-            self.lost, self.unknown
+            "shown: [{causes}]; unwatched: {:.1?}; lost: {:.1?}; unknown: {:?}",
+            self.unwatched, self.lost, self.unknown
         )
     }
 }

@@ -36,14 +36,7 @@ impl World {
     /// Replaces the leader of a cluster with followers, by preference the active one. The old leader has a write in
     /// flight, and gets a linearizable read after its successor's first write.
     pub(super) fn hold_leader(&mut self, active: Region) -> Result<bool> {
-        let mut regions = self.layout.regions();
-        regions.retain(|region| self.layout.nodes(*region).len() > 1);
-        let region = match regions.contains(&active) {
-            true => active,
-            false => *regions.choose(&mut self.rng).ok_or("no cluster has followers")?,
-        };
-        self.run_until(PHASE_TIMEOUT, "a leader", |world| world.leader(region).is_ok())?;
-        let (old, _) = self.leader(region)?;
+        let (region, old) = self.pick_leader_with_followers(active)?;
         self.begin_write(region, old)?;
         self.hold_during(&[old], self.layout.nodes(region), |world| {
             world.run_until(PHASE_TIMEOUT, "a new leader", |world| {
@@ -56,6 +49,20 @@ impl World {
             world.clients.spawn(async move { ledger.read(&client, options).await });
             world.advance(REQUEST_ARRIVES)
         })
+    }
+
+    /// Returns a cluster that has followers, by preference the active one, and its leader.
+    pub(super) fn pick_leader_with_followers(&mut self, active: Region) -> Result<(Region, Host)> {
+        let mut regions = self.layout.regions();
+        regions.retain(|region| self.layout.nodes(*region).len() > 1);
+        let region = if regions.contains(&active) {
+            active
+        } else {
+            *regions.choose(&mut self.rng).ok_or("no cluster has followers")?
+        };
+
+        self.run_until(PHASE_TIMEOUT, "a leader", |world| world.leader(region).is_ok())?;
+        Ok((region, self.leader(region)?.0))
     }
 
     /// Promotes a passive while the active cluster's messages are held. Its voters' old promises then arrive first.

@@ -1,7 +1,7 @@
 //! A claim that is not `believed` was committed, and ends within one lease after the peer has lost the key.
 //!
 //! A reader has no token, so a claim on it was never committed. An owner that misses a split or a merge loses no key.
-//! A new leader continues from the last committed mesh time, so an election can begin that lease again.
+//! A new leader that has just restarted continues from the last committed mesh time, so an election can begin that lease again.
 
 use std::time::Duration;
 

@@ -23,6 +23,14 @@ pub(super) fn check(evidence: &Evidence) -> Vec<(&'static str, Findings)> {
     ]
 }
 
+/// Checks only that no key had two owners, and that no token fell.
+pub(super) fn check_safety(evidence: &Evidence) -> Vec<(&'static str, Findings)> {
+    vec![
+        ("one-owner", one_owner::check(evidence)),
+        ("tokens", tokens::check(evidence)),
+    ]
+}
+
 /// Returns evidence that passes: `a` hands the only key over to `b`, whose claim begins at 11 s.
 #[cfg(test)]
 fn hand_over() -> Evidence {
@@ -79,6 +87,7 @@ fn hand_over() -> Evidence {
         routes: vec![span(at("a", 1), 1, Some(11)), span(at("b", 2), 30, None)],
         elections: Vec::new(),
         poisonings: vec![Duration::from_secs(9)],
+        poisonings_max: 2,
         has_passives: false,
         recovery: Some(Recovery {
             from: Duration::from_secs(20),

@@ -8,7 +8,7 @@ use node::offline::new_history::LostHistory;
 use rand::Rng;
 
 use super::{
-    Action, Step,
+    Action, LeaseScope, Step,
     calls::{mesh, set},
     disasters::{Backups, calm_and_catch_up, hand_over, mend, resume_service, send_moves},
     pick,
@@ -34,7 +34,7 @@ use crate::{
 
 const SECOND: Duration = Duration::from_secs(1);
 /// The promised time from the loss of a region to the next write. A fault of this length would have caused a failover.
-const FAILOVER_MAX: Duration = Duration::from_secs(20);
+pub(super) const FAILOVER_MAX: Duration = Duration::from_secs(20);
 /// The longest stop and start under a new token, beyond the wait for requests.
 const RESTART_MAX: Duration = SECOND;
 
@@ -56,7 +56,7 @@ const FALSE_ALARMS: [(&str, Drill); 9] = [
 
 /// Plays half of the false alarms and a real loss, while nothing else fails. East is active again afterwards.
 pub fn drill(world: &mut World, seed: u64) -> Result {
-    set_lease(world, "longer-lease", 60 * SECOND)?;
+    set_lease(world, LeaseScope::Mesh, "longer-lease", 60 * SECOND)?;
     let count = FALSE_ALARMS.len() - 3 * (world.layout.regions().len() - 2);
     for (name, drill) in FALSE_ALARMS[..count].iter().skip(seed as usize % 2).step_by(2) {
         arm(world)?;
@@ -68,17 +68,18 @@ pub fn drill(world: &mut World, seed: u64) -> Result {
     )?;
     calm_and_catch_up(world)?;
     expect_no_failover(world, "second-loss", lose_active)?;
-    set_lease(world, "shorter-lease", 10 * SECOND)?;
+    set_lease(world, LeaseScope::Mesh, "shorter-lease", 10 * SECOND)?;
     let failback = Step {
         action: Action::PlannedFailover,
         lease: None,
+        scope: LeaseScope::Mesh,
         fault: None,
     };
     ensure(hand_over(world, failback)?, "the failback has failed")
 }
 
 /// Sets the shortest silence, and waits until the status says so.
-fn arm(world: &mut World) -> Result {
+pub fn arm(world: &mut World) -> Result {
     set(world, "replication.auto_failover", "10s")?;
     calm_and_catch_up(world)?;
     let end = clock::now() + PHASE_TIMEOUT;

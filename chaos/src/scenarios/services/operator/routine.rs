@@ -7,11 +7,11 @@ use proto::v1;
 use rand::{Rng, seq::IteratorRandom};
 use statemachine::{
     MeshState, NamespaceId,
-    record::{NamespacePhase, PeerStatus, ShardId, ShardStatus},
+    record::{Namespace, NamespacePhase, PeerStatus, ShardId, ShardStatus},
 };
 
 use super::{
-    Step,
+    LeaseScope, Step,
     calls::{self, expect, insist, insist_on, mesh, shard_id, submit, wait_for},
 };
 use crate::{
@@ -42,11 +42,48 @@ pub(super) fn move_away(world: &mut World, from: usize, key: &Key) -> Result<usi
     Ok(if has_moved { to } else { from })
 }
 
-pub(super) fn set_lease(world: &mut World, label: &str, lease: Duration) -> Result {
-    world.workload.lease_max = world.workload.lease_max.max(lease);
-    calls::set(world, "presence.lease", &format!("{}s", lease.as_secs()))?;
-    let has_changed = calls::lease(world)? == lease;
+/// Returns `presence.lease`, or the lease of the first service's first namespace.
+pub(super) fn lease(world: &World, scope: LeaseScope) -> Result<Duration> {
+    let first = mesh(world)?.namespace(&world.workload.namespaces[0].id.parse()?);
+    match (scope, first.and_then(Namespace::lease_ms)) {
+        (LeaseScope::FirstService, Some(lease_ms)) => Ok(Duration::from_millis(lease_ms)),
+        (LeaseScope::FirstService | LeaseScope::Mesh, _) => calls::lease(world),
+    }
+}
+
+pub(super) fn set_lease(world: &mut World, scope: LeaseScope, label: &str, new: Duration) -> Result {
+    world.workload.lease_max = world.workload.lease_max.max(new);
+    match scope {
+        LeaseScope::Mesh => calls::set(world, "presence.lease", &format!("{}s", new.as_secs()))?,
+        LeaseScope::FirstService => declare_lease(world, new)?,
+    }
+    let has_changed = lease(world, scope)? == new;
     world.count_fault(label, has_changed);
+    Ok(())
+}
+
+/// Gives a lease to one namespace of the first service after the other. They keep it when they are created again.
+fn declare_lease(world: &mut World, lease: Duration) -> Result {
+    let service = world.workload.members[0].service.clone();
+    let mut requests = Vec::new();
+    for namespace in world
+        .workload
+        .namespaces
+        .iter_mut()
+        .filter(|one| one.service == service)
+    {
+        namespace.lease = Some(lease.try_into()?);
+        requests.push(v1::SetNamespacePolicyRequest {
+            id: namespace.id.clone(),
+            lease: namespace.lease,
+            ..Default::default()
+        });
+    }
+
+    for request in &requests {
+        submit::<methods::SetNamespacePolicy>(world, request)??;
+    }
+    world.count_fault("declared-lease", true);
     Ok(())
 }
 

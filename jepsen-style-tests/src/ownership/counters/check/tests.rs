@@ -1,5 +1,5 @@
 use super::{
-    super::{Call, Change, MODES, Source},
+    super::{Arrival, Call, Change, MODES, Source},
     *,
 };
 
@@ -154,7 +154,7 @@ fn store_refuses_the_former_owner_once_its_successor_has_read() {
 #[test]
 fn unfenced_store_accepts_the_former_owner() {
     let record = checked(HONEST, &CORRECT, |history| {
-        history.is_unfenced = true;
+        history.unfenced.insert(HONEST.service);
         call(history, 1, 2, Some((9, 4)));
     });
     assert_eq!(
@@ -171,7 +171,7 @@ fn unsaved_update_is_lost_unless_its_own_agent_was_killed() {
                 .counters
                 .values_mut()
                 .for_each(|counter| counter.commits.truncate(3));
-            history.arrivals.insert(3, 0);
+            history.arrivals.insert(3, Arrival { process: 0, at_us: 0 });
             history.killed_unsaved.insert(agent);
         }))
     };
@@ -185,6 +185,12 @@ fn chunked_response_is_an_acknowledgement_only_with_its_last_chunk() {
     let cut = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n1\r\n\n\r\n3\r\n12\n\r\n";
     assert_eq!(Reply::parse(cut), None);
     assert_eq!(Reply::parse(&format!("{cut}0\r\n\r\n")), Some(Reply::Value(12)));
+}
+
+#[test]
+fn refusal_after_early_headers_is_no_cut() {
+    let response = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n1\r\n\n\r\n5\r\nNone\n\r\n0\r\n\r\n";
+    assert_eq!(Reply::parse(response), Some(Reply::Status(409)));
 }
 
 #[test]
