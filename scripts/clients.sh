@@ -9,7 +9,7 @@
 #   - contract     schemathesis and an OpenAPI validator
 #   - lint         ruff and mypy, for scripts/lint-python.sh
 #   - python       openapi-python-client
-#   - recipes      the servers of samples/recipes, and their clients
+#   - recipes      the servers of samples/recipes, and their clients. Tomcat comes from scripts/tool.sh
 #   - sdk          the dependencies, build tools, type stubs, pytest and servers for api/python
 #   - typescript   openapi-typescript, openapi-fetch, the compiler and Biome
 #
@@ -93,6 +93,8 @@ for name in "$@"; do
     recipes)
         install_npm recipes/npm "$here/../samples/recipes"
         install_pip recipes/pip 11 "$here/../samples/recipes/requirements.txt"
+        tomcat=$("$here/tool.sh" tomcat)
+        ln -sfn "$tomcat" "$cache/recipes/tomcat"
         ;;
     sdk)
         install_pip sdk 11

@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Builds the files of a release: two Debian packages, a tarball, the Python wheel, an image recipe and SHA256SUMS.
+# Builds the files of a release: two Debian packages, a tarball, the Python wheel, the Helm chart, an image recipe and SHA256SUMS.
 #
 #   scripts/package.sh [--programs DIR] [--out DIR] [--base IMAGE] [--fast]
 #
@@ -66,7 +66,7 @@ stage_prefix() {
     "$prefix/bin/mesh" completions bash >"$share/bash-completion/completions/mesh"
     "$prefix/bin/mesh" completions zsh >"$share/zsh/vendor-completions/_mesh"
     "$prefix/bin/mesh" completions fish >"$share/fish/vendor_completions.d/mesh.fish"
-    install -D -m 644 -t "$prefix/lib/systemd/system" "$root"/deploy/systemd/*.service
+    install -D -m 644 -t "$prefix/lib/systemd/system" "$root"/deploy/systemd/*.{service,timer}
     install -D -m 644 -t "$share/meshkit/samples/cache" "$root"/samples/cache/*.py
     for sample in visits greeter consumer; do
         install -D -m 644 -t "$share/meshkit/samples/$sample" "$root/samples/$sample"/*.*
@@ -104,8 +104,14 @@ make_tarball() {
     cp -a "$prefix" "$work/$name"
     install -m 644 "$root/LICENSE" "$work/$name/share/doc/meshkit"
     mv "$work/$name"/share/zsh/{vendor-completions,site-functions}
-    sed -i 's|=/usr/bin/meshkit-node|=/usr/local/bin/meshkit-node|' "$work/$name"/lib/systemd/system/*
+    sed -i 's|=/usr/bin/mesh|=/usr/local/bin/mesh|' "$work/$name"/lib/systemd/system/*
     tar -C "$work" --sort=name --owner=0 --group=0 --mtime="@$SOURCE_DATE_EPOCH" -c "$name" | gzip -n "-$level" >"$files/$name.tar.gz"
+}
+
+# Writes the archive that `helm package` would, but with fixed times and owners, and without needing Helm.
+make_chart() {
+    tar -C "$root/deploy/helm" --sort=name --owner=0 --group=0 --mode=u=rwX,go=rX --mtime="@$SOURCE_DATE_EPOCH" -c meshkit |
+        gzip -n "-$level" >"$files/meshkit-$version.tgz"
 }
 
 make_wheel() {
@@ -136,7 +142,7 @@ make_image() {
 # Removes only files that this script makes, so that `meshkit_*.deb` matches one version.
 publish() {
     (cd "$files" && sha256sum -- *) >"$work/SHA256SUMS"
-    rm -f "$out"/{meshkit_*.deb,python3-meshkit_*.deb,meshkit-*.whl,meshkit-*-linux.tar.gz,meshkit-*-image.tar}
+    rm -f "$out"/{meshkit_*.deb,python3-meshkit_*.deb,meshkit-*.whl,meshkit-*.tgz,meshkit-*-linux.tar.gz,meshkit-*-image.tar}
     mv "$files"/* "$work/SHA256SUMS" "$out"
     echo "package: wrote to $out"
     (cd "$out" && cut -d' ' -f3 SHA256SUMS | xargs du -h SHA256SUMS)
@@ -180,6 +186,7 @@ libraries=$(library_depends)
 make_deb meshkit "$libraries"
 make_wheel
 make_deb python3-meshkit
+make_chart
 install -m 644 "$root/deploy/container/Containerfile" "$files"
 if $image; then make_image; fi
 publish

@@ -4,19 +4,41 @@
 #
 #   scripts/soak.sh            for an hour
 #   scripts/soak.sh 600        for ten minutes
+#   scripts/soak.sh memory     instead, deploys and crashes a service for an hour, and checks that the nodes' memory
+#                              levels off. It takes a number of seconds too
 #
-# Prints one line per test run, and a total at the end. If a run fails, prints the path of its output and exits with 1.
+# Prints one line per test run or sample. After a failure, prints the path of the output and exits with 1.
 set -euo pipefail
 here=$(cd -- "$(dirname -- "${BASH_SOURCE[0]}")" && pwd)
+subject=tests
+if [[ ${1:-} == memory ]]; then
+    subject=memory
+    shift
+fi
 seconds=${1:-3600}
 if ! [[ $seconds =~ ^[1-9][0-9]*$ ]]; then
     echo "soak: '$seconds' is not a number of seconds" >&2
+    exit 2
+fi
+if [[ $subject == memory && $seconds -lt 600 ]]; then
+    echo "soak: cannot judge the memory after $seconds seconds: give at least 600" >&2
     exit 2
 fi
 # shellcheck source=scripts/setup.sh
 . "$here/setup.sh"
 cd "$ROOT"
 build_programs
+log=$(mktemp -d "${TMPDIR:-/tmp}/meshkit-soak.XXXXXX")
+
+if [[ $subject == memory ]]; then
+    if ! python3 scripts/soak_memory.py "$TARGET_DIR/debug" "$log" "$seconds"; then
+        echo "soak: the output of the mesh and its clients is in $log" >&2
+        exit 1
+    fi
+    rm -rf "$log"
+    exit
+fi
+
 scripts/released.sh
 
 # Builds the test programs once and runs them directly, because cargo would check the whole tree each time.
@@ -36,7 +58,6 @@ programs=$(binary tests/e2e)
 registers=$(binary jepsen-style-tests/tests/it)
 plays=(cluster::grow_and_shrink cluster::node_joins cluster::interrupted_changes storage::old_copies auth::rotation release::upgrade storage::backup storage::wiped_node cluster::kills storage::full_disks docs::openapi)
 
-log=$(mktemp -d "${TMPDIR:-/tmp}/meshkit-soak.XXXXXX")
 end=$((SECONDS + seconds))
 runs=0
 play() {

@@ -14,9 +14,10 @@
 #   - postgresql   and redis, which test the recipes of docs/services/fencing.md
 #   - prometheus   the server, which tests the printed scrape configuration
 #   - promtool     tests the alert rules and checks the metrics' format
+#   - tomcat       catalina.sh and a Java runtime, for a recipe of docs/services/recipes.md
 #
-# Glewlwyd, HAProxy, nginx, PostgreSQL, Prometheus and Redis are unpacked from Debian's or Ubuntu's packages. They are never
-# installed, because that would start them. The other tools come from conda-forge, through micromamba.
+# Glewlwyd, HAProxy, nginx, PostgreSQL, Prometheus, Redis and Tomcat are unpacked from Debian's or Ubuntu's packages. They are
+# never installed, because that would start them. The other tools come from conda-forge, through micromamba.
 # Without micromamba, cargo-deny is compiled. If a tool is unavailable, the script exits with 1, and the last line on stderr
 # is the reason.
 set -euo pipefail
@@ -39,6 +40,7 @@ haproxy | nginx | prometheus) debs=("$name") ;;
 postgresql) debs=(postgresql postgresql-client) programs=(postgres initdb psql) ;;
 promtool) debs=(prometheus) ;;
 redis) debs=(redis-server redis-tools) programs=(redis-server redis-cli) ;;
+tomcat) debs=(tomcat10-common libtomcat10-java libeclipse-jdt-core-java) programs=(catalina.sh) ;;
 *)
     echo "tool: unknown tool '$name'; the head of $0 lists the tools" >&2
     exit 2
@@ -73,16 +75,30 @@ from_debian() {
     "${apt[@]}" install --download-only --reinstall --no-install-recommends -o Debug::NoLocking=1 "${debs[@]}" || return 1
 
     for package in "$work"/cache/archives/*.deb; do dpkg-deb -x "$package" "$work/kept/root" || return 1; done
+    [[ $name != tomcat ]] || link_java || return 1
     for program in "${programs[@]}"; do write_starter "$program" || return 1; done
+}
+
+# Debian's Java reaches its settings through links to /etc, so they must point to the unpacked files instead.
+link_java() {
+    local link target
+    while IFS= read -r link; do
+        target=$work/kept/root$(readlink "$link")
+        [[ ! -e $target ]] || ln -sfnr "$target" "$link" || return 1
+    done < <(find "$work/kept/root" -type l -lname '/*')
 }
 
 # write_starter PROGRAM: writes the script that runs a program with the unpacked libraries. apt leaves out a dependency
 # that is installed already, so the program may also be the system's.
 write_starter() {
-    local path
-    for path in {"$work/kept/root",}/usr/{lib/postgresql/*/bin,sbin,bin}/"$1"; do
+    local path java settings=''
+    for java in "$work"/kept/root/usr/lib/jvm/*/bin/java; do
+        [[ ! -x $java ]] || printf -v settings 'JRE_HOME=%q ' "$(dirname "${java/#"$work/kept"/"$kept"}")/.."
+    done
+
+    for path in {"$work/kept/root",}/usr/{lib/postgresql/*/bin,share/tomcat10/bin,sbin,bin}/"$1"; do
         [[ -x $path ]] || continue
-        printf '#!/bin/bash\nLD_LIBRARY_PATH=%q exec %q "$@"\n' \
+        printf '#!/bin/bash\n%sLD_LIBRARY_PATH=%q exec %q "$@"\n' "$settings" \
             "$kept/root/usr/lib/$(uname -m)-linux-gnu" "${path/#"$work/kept"/"$kept"}" >"$work/usr/bin/$1"
         chmod +x "$work/usr/bin/$1"
         return

@@ -57,7 +57,7 @@ visit_home() {
 tour_service() {
     local n port count process owner token old_owner old_token survivor killed took story deadline=$((SECONDS + 60))
     chapter "A web server that knows nothing of MeshKit (samples/visits) runs three times, each under an agent"
-    for n in 1 2 3; do start_agent "$n"; done
+    for n in 1 2 3; do start_agent "$n" --cache restart; done
     until keys_are_shared; do
         [[ $SECONDS -lt $deadline ]] || fail "the three processes do not share the keys."
         sleep 0.2
@@ -91,6 +91,47 @@ tour_service() {
     tell "$story"
     [[ $story == *"owner_crashed: $old_owner "* ]] || fail "that should name the crash of $old_owner."
     tell "The tour continues with an empty mesh."
+}
+
+# wait_for_awake_keys N: waits until the mesh counts that many processes of the sample.
+wait_for_awake_keys() {
+    local deadline=$((SECONDS + 60))
+    until mesh services get visits -o json | grep -Eq "\"awakeKeys\": *$1\b"; do
+        [[ $SECONDS -lt $deadline ]] || fail "the service should have $1 awake keys."
+        sleep 0.2
+    done
+}
+
+tour_per_key() {
+    local n port count process owner token first shard other deadline=$((SECONDS + 60))
+    chapter "With --per-key, each page gets a process of its own. None runs until its first request"
+    for n in 1 2 3; do start_agent "$n" --per-key --idle 8s; done
+    until keys_are_shared; do
+        [[ $SECONDS -lt $deadline ]] || fail "the three agents do not share the keys."
+        sleep 0.2
+    done
+    for port in "${!agent_pids[@]}"; do visit_home "$port"; done
+    [[ $count -eq 3 ]] || fail "that should be visit 3."
+    first=$process
+    wait_for_awake_keys 1
+    show mesh services
+
+    chapter "Move the page's shard. Its process exits before the next owner may start another"
+    locate_home
+    shard=$(mesh shards locate visits home -o json | sed -nE 's/^ *"shard": *([0-9]+).*/\1/p' | head -n 1)
+    other=$(mesh peers list -o name | sed 's|^peer/||' | grep -vxF "$owner" | head -n 1)
+    show mesh shards move "visits/$shard" --to "$other" --yes --wait
+    ! kill -0 "$first" 2>/dev/null || fail "process $first should have exited."
+    tell "Process $first has exited. The next request wakes the page at its new owner."
+    visit_home "$port"
+
+    chapter "After 8 s without a request, the page goes to sleep. A sleeping key costs nothing, not even a record in the mesh"
+    while kill -0 "$process" 2>/dev/null; do
+        [[ $SECONDS -lt $((deadline + 60)) ]] || fail "process $process should have exited."
+        sleep 0.2
+    done
+    wait_for_awake_keys 0
+    tell "Process $process has exited, and no key is awake. The tour continues with an empty mesh."
 }
 
 # Sends up to 200 requests a second through all agents. While the file "hot" exists, 6 of 10 ask for the page "home".
@@ -139,7 +180,8 @@ peers_are_level() { [[ $(mesh shards top visits --once --limit 1) =~ \ ([0-9]+)%
 tour_hot_key() {
     local n began
     chapter "A namespace needs no shard count. This one is elastic, and a hot key may get two readers"
-    for n in 1 2 3; do start_agent "$n" --reads GET:/previews; done
+    # Without a shards file, the agent assumes that the service saves at its exit, and gives it no other peer's keys.
+    for n in 1 2 3; do start_agent "$n" --cache restart --reads GET:/previews --shards-file "$data_dir/shards-$n.json"; done
     tell "Readers leave after half of rebalance.hold. The tour shortens that from 5 minutes to 15 s."
     show mesh config set rebalance.hold=30s --yes
     chapter "Visitors send up to 200 requests a second, and 6 of 10 are for one page. Its shard splits until the key is alone"
@@ -199,7 +241,7 @@ tour_regions() {
     pid=$(node_field 1 pid)
     chapter "Two regions and a witness: dev-1 takes the writes. dev-2 replicates them, and may take over by itself"
     show mesh config set replication.auto_failover=10s presence.lease=60s --yes
-    start_agent 1
+    start_agent 1 --cache restart
     port=${!agent_pids[*]}
     visit_home "$port"
     visits=$count
@@ -305,6 +347,10 @@ tour() {
     local leader
     start_mesh --service visits --nodes 1
     tour_service
+    stop_mesh
+
+    start_mesh --service visits --nodes 1
+    tour_per_key
     stop_mesh
 
     start_mesh --service visits --elastic --readers-max 2 --nodes 1

@@ -11,18 +11,22 @@ on:
         description: Run `./check long` with new seeds instead of the usual steps
         type: boolean
         default: false
+      packages:
+        description: The artifact with a release's files. Run the end-to-end tests on its programs instead of the usual steps
+        type: string
+        default: ""
 
 permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.workflow }}-${{ github.ref }}-${{ inputs.long }}
+  group: ${{ github.workflow }}-${{ github.ref }}-${{ inputs.long }}-${{ inputs.packages }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
   check:
     runs-on: ubuntu-24.04
-    timeout-minutes: ${{ inputs.long && 300 || 90 }}
+    timeout-minutes: ${{ (inputs.long || inputs.packages) && 300 || 90 }}
     # In CI a skipped check fails the run. The tests need Debian's packages, and root for network namespaces, mounts and
     # /dev/net/tun. The runner offers neither, so they run in a privileged container. --init reaps killed processes.
     container:
@@ -54,8 +58,15 @@ jobs:
             /usr/local/cargo/registry
           key: meshkit-${{ runner.arch }}-${{ hashFiles('Cargo.*', 'rust-toolchain.toml', '.cargo/config.toml', 'scripts/released.sh', 'scripts/tool.sh', 'scripts/clients/*.txt', 'console/package-lock.json') }}
           restore-keys: meshkit-${{ runner.arch }}-
-      - if: ${{ !inputs.long }}
+      - if: ${{ !inputs.long && !inputs.packages }}
         run: .ci/run
       # A seed of its own makes every step run, with cases that no developer has tried.
       - if: ${{ inputs.long }}
         run: MESHKIT_LONG_SEED=$(date +%s) .ci/run long
+      - if: ${{ inputs.packages }}
+        uses: actions/download-artifact@v4
+        with:
+          name: ${{ inputs.packages }}
+          path: target/packages
+      - if: ${{ inputs.packages }}
+        run: scripts/package/e2e.sh target/packages

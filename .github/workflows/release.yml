@@ -1,5 +1,5 @@
-# For a tag such as v0.3.0, runs the checks and builds the files of docs/operating/install.md. It attaches them to the run, and
-# publishes nothing.
+# For a tag such as v0.3.0, runs the checks, builds the files of docs/operating/install.md, and tests their programs.
+# It attaches the files to the run, and publishes nothing.
 name: release
 
 on:
@@ -53,3 +53,10 @@ jobs:
           name: meshkit-${{ github.ref_name }}
           path: target/packages
           if-no-files-found: error
+
+  # The other checks run development builds, which are compiled with other options.
+  packaged-programs:
+    needs: package
+    uses: ./.github/workflows/check.yml
+    with:
+      packages: meshkit-${{ github.ref_name }}

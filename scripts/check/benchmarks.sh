@@ -4,21 +4,21 @@
 
 # The arguments of meshkit-bench.
 BENCHMARKS=(
-    'agent --rounds 1 --restarts 1 --kills 1'
+    'agent --rounds 1 --restarts 1 --kills 1 --keys 20'
     'compare --clients 1 --rounds 1 --seconds 1 --warmup 0 --keys 1 --kills 1 --cli-runs 1'
     'fleet --members 20 --routers 1 --seconds 1 --rounds 1 --crashes 1 --minutes 1'
     'plan --peers 2 --namespaces 1 --shards 1'
     'rebalance --peers 20 --namespaces 1 --seconds 1'
     'recover --peers 2 --entries 1'
-    'regions --nodes 1 --failovers 1 --rate 10 --clients 1 --meshes 1 --seconds 1'
+    'regions --nodes 1 --failovers 1 --rate 10 --clients 1 --meshes 1 --seconds 1 --lease-rounds 1'
     'scale --peers 1 --shards 1 --owners 2 --factor 2 --seconds 1'
     'service --shards 1 --joins 1 --shards-per-member 1'
     'shards --peers 2 --namespaces 1 --clients 1 --seconds 1'
     'transports --clients 1 --rounds 1 --seconds 1'
     'watchers --connections 1 --event-connections 1 --streams 1 --events 1'
 )
-# This one waits for leases for ten minutes, so it runs beside the others.
-WAITING_BENCHMARK=(recovery --rounds 1)
+# This one waits for leases for a quarter of an hour, so it runs beside the others.
+WAITING_BENCHMARK=(recovery --rounds 1 --lease-rounds 1)
 
 # Fails if meshkit-bench has a benchmark that the list lacks.
 check_all_are_listed() {

@@ -51,6 +51,12 @@ step_properties() {
     PROPTEST_RNG_SEED=$seed compiled_test '.*' 'lib|it' "${names[@]}"
 }
 
+# The leader's observations under random faults: 50,000 cases for each kind of ownership.
+step_observer() {
+    choose_seed
+    PROPTEST_RNG_SEED=$seed PROPTEST_CASES=$((size * 50000)) compiled_test meshkit-statemachine-serving it properties::
+}
+
 step_fuzz() {
     choose_seed
     limited scripts/fuzz.sh $((size * 100000)) "$seed"
@@ -86,13 +92,13 @@ step_elastic() {
     resize_under_faults $((size * 100)) "$seed" kill-leader,kill-member
 }
 
-# Runs services with the habits of real servers under agents, on a store that checks no tokens.
+# Runs services with the habits of real servers under agents, through kills, partitions, disabled shards and `overlap`.
 # One misconfigured service is the control: the run fails unless it loses updates.
 step_habits() {
     needs namespaces sdk
     choose_seed
     rm -rf "$TARGET_DIR/live-habits"
-    limited "$PROGRAMS/meshkit-jepsen-style-tests" run --workloads habits --seed "$seed" --seconds $((size * 18)) \
+    limited "$PROGRAMS/meshkit-jepsen-style-tests" run --workloads habits --seed "$seed" --seconds $((size * 15)) \
         --out "$TARGET_DIR/live-habits"
 }
 

@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # The steps of ./check that build the programs and run the tests.
 
-PROGRAMS=$TARGET_DIR/debug
+PROGRAMS=${MESHKIT_BIN_DIR:-$TARGET_DIR/debug}
 PATH_WITHOUT_NEEDS=$PATH
 # Tests that mostly wait run on more threads than there are cores.
 WAITING_THREADS=${MESHKIT_TEST_THREADS:-$((2 * $(nproc)))}
@@ -88,7 +88,7 @@ count_rust() {
 test_variables() {
     local name
     [[ $PATH == "$PATH_WITHOUT_NEEDS" ]] || printf "PATH=%q\$PATH " "${PATH%"$PATH_WITHOUT_NEEDS"}"
-    for name in MESHKIT_MISSING PROPTEST_RNG_SEED MESHKIT_TRACE{S,_SEED} MESHKIT_CONTRACT_{SEED,EXAMPLES}; do
+    for name in MESHKIT_BIN_DIR MESHKIT_MISSING PROPTEST_RNG_SEED MESHKIT_TRACE{S,_SEED} MESHKIT_CONTRACT_{SEED,EXAMPLES}; do
         [[ -z ${!name:-} ]] || printf '%s=%q ' "$name" "${!name}"
     done
 }

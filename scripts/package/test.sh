@@ -20,16 +20,23 @@ sha256sum --quiet --check SHA256SUMS
 [[ $(dpkg-deb --field meshkit_*.deb Depends) == *'libc6 (>='*'libstdc++6 (>='* ]]
 for package in *.deb; do dpkg-deb --extract "$package" deb; done
 
+"$here/test-e2e.sh" . e2e
+
 mkdir tarball
 tar -xf meshkit-*-linux.tar.gz -C tarball --strip-components 1
 diff -r tarball/bin deb/usr/bin
 tarball/bin/mesh --version
 cmp {tarball,deb/usr}/lib/meshkit/static/mesh
 deb/usr/lib/meshkit/static/mesh --version
-for unit in meshkit-node.service meshkit-witness.service; do
-    grep -q '^ExecStart=/usr/bin/meshkit-node ' "deb/usr/lib/systemd/system/$unit"
-    grep -q '^ExecStart=/usr/local/bin/meshkit-node ' "tarball/lib/systemd/system/$unit"
+for unit in meshkit-{node,witness,backup,agent@}.service; do
+    grep -q '^ExecStart=/usr/bin/mesh' "deb/usr/lib/systemd/system/$unit"
+    grep -q '^ExecStart=/usr/local/bin/mesh' "tarball/lib/systemd/system/$unit"
 done
+cmp deb/usr/lib/systemd/system/meshkit-backup.timer tarball/lib/systemd/system/meshkit-backup.timer
+
+mkdir chart
+tar -xf meshkit-*.tgz -C chart
+diff -r chart/meshkit "$here/../../deploy/helm/meshkit"
 
 isolated() { "$here/isolate.sh" env -i HOME="$PWD" LANG=C.UTF-8 "$@"; }
 isolated UNPACKED="$PWD/deb" "$here/../quick-start.sh" "$here/../../docs/operating/install.md" deb/usr/share/doc/meshkit/README.md

@@ -80,6 +80,13 @@ DASHBOARD = dashboard(
     ],
     [
         graph("Requests in flight", "Requests under way, without watches.", gauge("meshkit_api_requests_in_flight")),
+        graph(
+            "Downgrades from HTTP/3",
+            "Requests per second from clients that fell back to TCP, by their reason. `timeout` means that UDP is lost.",
+            (total("meshkit_api_transport_downgrades_total", "reason") + " > 0", "{{reason}}"),
+            unit="reqps",
+            empty="None reported",
+        ),
         graph("Connections", "Open API connections.", gauge("meshkit_api_connections")),
         graph(
             "Refused or closed connections",

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from queries import CLUSTER, MESH
+from queries import AGENTS, CLUSTER, MESH
 
 Json = dict[str, Any]
 # A query is a PromQL expression and its legend.
@@ -136,8 +136,8 @@ SERVICE_VARIABLE = _variable(
     "service", "Service", f"label_values(meshkit_service_peers{{{MESH}}}, service)", multi=True
 )
 AGENT_VARIABLES = [
-    _variable("mesh", "Job", "label_values(meshkit_agent_requests_total, job)", multi=False),
-    _variable("service", "Service", f"label_values(meshkit_agent_requests_total{{{MESH}}}, service)", multi=True),
+    _variable("agents", "Job", "label_values(meshkit_agent_requests_total, job)", multi=False),
+    _variable("service", "Service", f"label_values(meshkit_agent_requests_total{{{AGENTS}}}, service)", multi=True),
 ]
 CLUSTER_VARIABLE = _variable("cluster", "Cluster", f"label_values(up{{{MESH}}}, node_cluster)", multi=True)
 NODE_VARIABLE = _variable("node", "Node", f"label_values(up{{{CLUSTER}}}, instance)", multi=True)

@@ -4,6 +4,9 @@ MESH = 'job="$mesh"'
 CLUSTER = f'{MESH}, node_cluster=~"$cluster"'
 SERVICE = f'{MESH}, service=~"$service"'
 NODE = f'{CLUSTER}, instance=~"$node"'
+# Links between dashboards pass variables on by name. Agents have a job of their own, so its variable is not `mesh`.
+AGENTS = 'job="$agents"'
+AGENT_SERVICE = f'{AGENTS}, service=~"$service"'
 
 # A partitioned node keeps old counts, and a deposed cluster may have a higher revision in an older epoch.
 NEWEST_NODE = f"topk(1, meshkit_revision{{{MESH}}} and meshkit_epoch{{{MESH}}} == scalar(max(meshkit_epoch{{{MESH}}})))"

@@ -50,7 +50,7 @@ history: 90d
 services: []
 
 # Scopes for other ServiceAccounts, such as that of `mesh proxy` or of a deployment pipeline.
-#   - {serviceAccount: shop/gateway, scopes: [mesh.read]}
+#   - {serviceAccount: shop/gateway, scopes: ["mesh.operate:service/orders"]}
 grants: []
 
 # Further token issuers, with the keys of `[[auth.provider]]` in node.toml.

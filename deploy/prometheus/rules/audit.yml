@@ -1,4 +1,4 @@
-# Alerts for the audit trail and failed authentications.
+# Alerts for the audit trail, failed authentications and pending approvals.
 groups:
   - name: meshkit-audit
     rules:
@@ -42,3 +42,17 @@ groups:
           summary: More than one request per second has failed authentication for 10 minutes.
           description: Find the addresses in the `authFailure` lines of the nodes' audit files.
           runbook: docs/runbooks/node-alerts.md#meshkitauthfailures
+      - alert: MeshKitApprovalWaiting
+        # A node that is cut off keeps its old count, so this reads the most up-to-date node of the active cluster.
+        expr: >-
+          max by (job, action) (
+            meshkit_approvals_pending and on (job, instance)
+            topk by (job) (1, meshkit_revision and on (job, instance) meshkit_replication_role{role="active"} == 1)
+          ) > 0
+        for: 15m
+        labels:
+          severity: info
+        annotations:
+          summary: Requests for one action have waited for approval for 15 minutes.
+          description: Run `mesh approvals list --status pending`, then approve or reject them.
+          runbook: docs/runbooks/node-alerts.md#meshkitapprovalwaiting

@@ -1,4 +1,4 @@
-# Alerts for a node's disk, clock and certificates. Every node reports its cluster's alarms, so `node` names the affected one.
+# Alerts for a node's disk, clock, certificates and HTTP/3. Every node reports its cluster's alarms, so `node` names the affected one.
 groups:
   - name: meshkit-node
     rules:
@@ -67,6 +67,33 @@ groups:
           summary: A node's disk, processor or apply loop is too slow, so the node does not lead or serve.
           description: Run `mesh status` to see which part it is.
           runbook: docs/runbooks/node-alerts.md#meshkitnodeslow
+      - alert: MeshKitCredentialExpiresSoon
+        # The range bridges an election, after which the new leader first has to ask the other hosts.
+        expr: max by (job, service) (max_over_time(meshkit_finding{name="CREDENTIAL_EXPIRES", severity="warning"}[2m]))
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: A certificate or token that is in use expires within 30 days.
+          description: Run `mesh status -o wide` to see the dates, and renew it.
+          runbook: docs/runbooks/node-alerts.md#meshkitcredentialexpiressoon
+      - alert: MeshKitCredentialAboutToExpire
+        expr: max by (job, service) (max_over_time(meshkit_finding{name="CREDENTIAL_EXPIRES", severity="critical"}[2m]))
+        labels:
+          severity: critical
+        annotations:
+          summary: A certificate or token that is in use expires within 10 days.
+          description: Run `mesh status -o wide` to see the dates, and renew it today.
+          runbook: docs/runbooks/node-alerts.md#meshkitcredentialabouttoexpire
+      - alert: MeshKitReloadFailed
+        expr: max by (job) (max_over_time(meshkit_finding{name="RELOAD_FAILED"}[2m]))
+        for: 5m
+        labels:
+          severity: warning
+        annotations:
+          summary: A node or the witness cannot use a changed file, and may stay down at its next restart.
+          description: Run `mesh status` to see the host and the cause, and mend the file.
+          runbook: docs/runbooks/node-alerts.md#meshkitreloadfailed
       - alert: MeshKitCertificateExpiresSoon
         expr: max by (job, node_cluster, node) (meshkit_alarm{name="CERTIFICATE"})
         for: 1m
@@ -113,3 +140,15 @@ groups:
           summary: A node's certificate, or its last authority, expires within 7 days.
           description: Renew it now. Afterwards, clients and other nodes refuse this node.
           runbook: docs/runbooks/node-alerts.md#meshkitcertificateexpiresthisweek
+      - alert: MeshKitHttp3Downgrades
+        # A few clients behind a firewall are normal, so the rule compares with all requests of the node.
+        expr: >-
+          sum by (job, node_cluster, instance) (rate(meshkit_api_transport_downgrades_total[5m]))
+          > 0.1 * sum by (job, node_cluster, instance) (rate(meshkit_api_requests_total[5m]))
+        for: 30m
+        labels:
+          severity: info
+        annotations:
+          summary: For 30 minutes, over 10 % of a node's requests have come from clients that fell back from HTTP/3 to TCP.
+          description: Check that UDP reaches the node's API port. The Node dashboard shows the clients' reasons.
+          runbook: docs/runbooks/node-alerts.md#meshkithttp3downgrades

@@ -32,6 +32,15 @@ groups:
           summary: At least half of a service's requests fail.
           description: Run `mesh services get {{$labels.service}}` to see the worst peer.
           runbook: docs/runbooks/service-alerts.md#meshkitmostrequestsfail
+      - alert: MeshKitRequestsWithoutKey
+        expr: max by (job, service, namespace) (max_over_time(meshkit_finding{name="REQUESTS_WITHOUT_KEY"}[30s]))
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: At least half of a service's requests are refused, because they have no key.
+          description: Run `mesh services get {{$labels.service}}` to see the rule that finds no key.
+          runbook: docs/runbooks/service-alerts.md#meshkitrequestswithoutkey
       - alert: MeshKitRecentOutage
         expr: max by (job, service, namespace) (max_over_time(meshkit_finding{name="RECENT_OUTAGE"}[30s]))
         labels:
@@ -45,7 +54,7 @@ groups:
         labels:
           severity: critical
         annotations:
-          summary: A peer has seen a history that the cluster lacks, so its service gets no lease.
+          summary: A peer or another region has seen a history that the cluster lacks, so leases are refused.
           description: Restart no peer. Run `mesh status`, and find out if the nodes' disks were restored from snapshots.
           runbook: docs/runbooks/read-the-status.md#meshkitrolledback
       - alert: MeshKitMassSilence
@@ -58,14 +67,39 @@ groups:
           description: Run `mesh presence list`, and find what the silent peers have in common.
           runbook: docs/runbooks/read-the-status.md#meshkitmasssilence
       - alert: MeshKitServiceFails
-        expr: max by (job, service, namespace, name) (max_over_time(meshkit_finding{name=~"SHARDS_FAILING|CRASH_LOOP|ENDPOINT_SHARED"}[30s]))
+        expr: max by (job, service, namespace, name) (max_over_time(meshkit_finding{name=~"SHARDS_FAILING|KEYS_FAILING|CRASH_LOOP|ENDPOINT_SHARED"}[30s]))
         for: 1m
         labels:
           severity: warning
         annotations:
-          summary: A service's own code fails for some shards, its processes keep dying, or two of them share an endpoint.
+          summary: A service's own code fails for some shards or keys, its processes keep dying, or two of them share an endpoint.
           description: Run `mesh status` to see the shards, the peers and the service's error.
           runbook: docs/runbooks/read-the-status.md#meshkitservicefails
+      - alert: MeshKitRequestRulesDiffer
+        expr: max by (job, service, namespace) (meshkit_finding{name="REQUEST_RULES_DIFFER"})
+        labels:
+          severity: critical
+        annotations:
+          summary: Peers of one namespace read requests differently, so a key can have two owners.
+          description: Run `mesh status` to see two such peers, and the command that declares the rules for all.
+          runbook: docs/runbooks/service-alerts.md#meshkitrequestrulesdiffer
+      - alert: MeshKitMapStuck
+        expr: max by (job, service, namespace) (max_over_time(meshkit_finding{name="MAP_STUCK"}[30s]))
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: A live peer cannot update its map of owners.
+          description: Run `mesh status` to see the peer and its reason.
+          runbook: docs/runbooks/service-alerts.md#meshkitmapstuck
+      - alert: MeshKitChangesUnsaved
+        expr: max by (job, service, namespace) (max_over_time(meshkit_finding{name="CHANGES_UNSAVED"}[30s]))
+        labels:
+          severity: warning
+        annotations:
+          summary: A process of a service ended before it had saved, so changes may be lost.
+          description: Run `mesh status` to see the peer, the shards and the reason.
+          runbook: docs/runbooks/service-alerts.md#meshkitchangesunsaved
       - alert: MeshKitShardsInterrupted
         expr: max by (job, service, namespace) (meshkit_finding{name="SHARDS_INTERRUPTED"})
         for: 2m

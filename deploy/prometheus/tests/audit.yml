@@ -121,3 +121,29 @@ tests:
       - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
         eval_time: 18m
         exp_samples: []
+
+  - name: a request fires until it is decided, although a node that is cut off still counts it
+    interval: 1m
+    input_series:
+      - series: 'meshkit_approvals_pending{job="mesh", node_cluster="us", instance="a1", action="peers.drain"}'
+        values: 1x20 stale
+      - series: 'meshkit_approvals_pending{job="mesh", node_cluster="us", instance="a2", action="peers.drain"}'
+        values: 1x30
+      - series: 'meshkit_revision{job="mesh", node_cluster="us", instance="a1"}'
+        values: 100x20 101x9
+      - series: 'meshkit_revision{job="mesh", node_cluster="us", instance="a2"}'
+        values: 100x30
+      - series: 'meshkit_replication_role{job="mesh", node_cluster="us", instance="a1", cluster="us", role="active"}'
+        values: 1x30
+      - series: 'meshkit_replication_role{job="mesh", node_cluster="us", instance="a2", cluster="us", role="active"}'
+        values: 1x30
+    promql_expr_test:
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 14m
+        exp_samples: []
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples: [{labels: '{alertname="MeshKitApprovalWaiting", job="mesh", action="peers.drain"}', value: 1}]
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 22m
+        exp_samples: []

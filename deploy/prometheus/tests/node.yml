@@ -161,6 +161,28 @@ tests:
         eval_time: 15m
         exp_samples: [{labels: '{alertname="MeshKitIssuerUnreachable", job="mesh", node_cluster="us", node="1"}', value: 1}]
 
+  - name: expiring credentials and failed reloads fire once for both regions
+    interval: 1m
+    input_series:
+      - series: 'meshkit_finding{job="mesh", node_cluster="us", name="CREDENTIAL_EXPIRES", severity="critical"}'
+        values: 1x9
+      - series: 'meshkit_finding{job="mesh", node_cluster="eu", name="CREDENTIAL_EXPIRES", severity="critical"}'
+        values: 1x9
+      - series: 'meshkit_finding{job="mesh", node_cluster="us", name="CREDENTIAL_EXPIRES", severity="warning", service="orders"}'
+        values: 1x9
+      - series: 'meshkit_finding{job="mesh", node_cluster="us", name="RELOAD_FAILED", severity="warning"}'
+        values: 1x9
+    promql_expr_test:
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 4m
+        exp_samples: [{labels: '{alertname="MeshKitCredentialAboutToExpire", job="mesh"}', value: 1}]
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 5m
+        exp_samples:
+          - {labels: '{alertname="MeshKitCredentialAboutToExpire", job="mesh"}', value: 1}
+          - {labels: '{alertname="MeshKitCredentialExpiresSoon", job="mesh", service="orders"}', value: 1}
+          - {labels: '{alertname="MeshKitReloadFailed", job="mesh"}', value: 1}
+
   - name: an expiring authority fires once, until it is dropped
     interval: 1m
     input_series:
@@ -218,4 +240,28 @@ tests:
         exp_samples: [{labels: '{alertname="MeshKitCertificateExpiresThisWeek", job="mesh", node_cluster="us", instance="a1"}', value: 1}]
       - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
         eval_time: 5m
+        exp_samples: []
+
+  - name: a node whose clients fall back from HTTP/3 fires until they stop, and one with a few such clients is quiet
+    interval: 1m
+    input_series:
+      - series: 'meshkit_api_requests_total{job="mesh", node_cluster="us", instance="a1", transport="h2"}'
+        values: 0+600x60
+      - series: 'meshkit_api_transport_downgrades_total{job="mesh", node_cluster="us", instance="a1", reason="timeout"}'
+        values: 0+300x40 12000x19
+      - series: 'meshkit_api_requests_total{job="mesh", node_cluster="us", instance="a2", transport="h3"}'
+        values: 0+570x60
+      - series: 'meshkit_api_requests_total{job="mesh", node_cluster="us", instance="a2", transport="h2"}'
+        values: 0+30x60
+      - series: 'meshkit_api_transport_downgrades_total{job="mesh", node_cluster="us", instance="a2", reason="timeout"}'
+        values: 0+30x60
+    promql_expr_test:
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 29m
+        exp_samples: []
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 35m
+        exp_samples: [{labels: '{alertname="MeshKitHttp3Downgrades", job="mesh", node_cluster="us", instance="a1"}', value: 1}]
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 46m
         exp_samples: []

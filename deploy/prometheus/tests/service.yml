@@ -70,6 +70,35 @@ tests:
         eval_time: 1m
         exp_samples: []
 
+  - name: differing rules and unsaved changes fire at once, and a stuck map and missing keys after a minute
+    interval: 15s
+    input_series:
+      - series: 'meshkit_finding{job="mesh", instance="a1", service="orders", namespace="eu", name="REQUEST_RULES_DIFFER", severity="critical"}'
+        values: _ 1 stale
+      - series: 'meshkit_finding{job="mesh", instance="a1", service="orders", namespace="eu", name="CHANGES_UNSAVED", severity="warning"}'
+        values: _ 1 stale
+      - series: 'meshkit_finding{job="mesh", instance="a1", service="orders", name="MAP_STUCK", severity="warning"}'
+        values: _ 1 1 1 1 1 1 stale
+      - series: 'meshkit_finding{job="mesh", instance="a1", service="orders", name="REQUESTS_WITHOUT_KEY", severity="warning"}'
+        values: _ 1 1 1 1 1 1 stale
+    promql_expr_test:
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 0s
+        exp_samples: []
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 15s
+        exp_samples:
+          - {labels: '{alertname="MeshKitRequestRulesDiffer", job="mesh", service="orders", namespace="eu"}', value: 1}
+          - {labels: '{alertname="MeshKitChangesUnsaved", job="mesh", service="orders", namespace="eu"}', value: 1}
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 90s
+        exp_samples:
+          - {labels: '{alertname="MeshKitMapStuck", job="mesh", service="orders"}', value: 1}
+          - {labels: '{alertname="MeshKitRequestsWithoutKey", job="mesh", service="orders"}', value: 1}
+      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
+        eval_time: 3m
+        exp_samples: []
+
   - name: a failing shard fires after a minute, across a gap between two attempts
     interval: 15s
     input_series:

@@ -46,7 +46,11 @@ spec:
 {{- end }}
 {{- if .Values.monitoring.rules }}
 {{- $groups := list }}
-{{- range $path, $_ := .Files.Glob "files/rules/*.yml" }}
+{{- $rules := .Files.Glob "files/rules/*.yml" }}
+{{- if not $rules }}
+  {{- fail "cannot use `monitoring.rules`: this copy of the chart lacks the folder files/rules. Install the chart's archive from the release" }}
+{{- end }}
+{{- range $path, $_ := $rules }}
   {{- $groups = concat $groups ($.Files.Get $path | fromYaml).groups }}
 {{- end }}
 ---
@@ -59,7 +63,11 @@ spec:
     {{- toYaml $groups | nindent 4 }}
 {{- end }}
 {{- if .Values.monitoring.dashboards }}
-{{- range $path, $_ := .Files.Glob "files/dashboards/*.json" }}
+{{- $dashboards := .Files.Glob "files/dashboards/*.json" }}
+{{- if not $dashboards }}
+  {{- fail "cannot use `monitoring.dashboards`: this copy of the chart lacks the folder files/dashboards. Install the chart's archive from the release" }}
+{{- end }}
+{{- range $path, $_ := $dashboards }}
 ---
 apiVersion: v1
 kind: ConfigMap
