@@ -73,8 +73,8 @@ enum Phase {
 struct Track {
     start: OutageStart,
     phase: Phase,
-    /// False while the keys have only been uncertain.
-    was_unserved: bool,
+    /// The time from which the keys are known to have been unserved. `None` while they have only been uncertain.
+    proven_ms: Option<u64>,
     /// The shard's epoch, while the outage is only an owner's orderly stop.
     stopping_epoch: Option<u64>,
     /// The shard's epoch at the last failure of an owner's program.
@@ -92,7 +92,7 @@ impl Track {
                 cause: sighting.outage.cause,
             },
             phase: Phase::Lasting,
-            was_unserved: false,
+            proven_ms: None,
             stopping_epoch: Some(sighting.epoch),
             failed_epoch: None,
             relapse: None,
@@ -122,7 +122,10 @@ impl Track {
         self.update_start(&sighting, now_ms);
 
         self.phase = Phase::Lasting;
-        self.was_unserved |= sighting.outage.state == State::Unserved;
+        if sighting.outage.state == State::Unserved {
+            let since_ms = sighting.outage.since_ms;
+            self.proven_ms = Some(self.proven_ms.unwrap_or(since_ms).min(since_ms));
+        }
         if !sighting.is_orderly_stop() {
             self.stopping_epoch = None;
         }
@@ -137,13 +140,24 @@ impl Track {
         start.keys = (sighting.range.first, sighting.range.last);
         start.since_ms = start.since_ms.min(sighting.outage.since_ms);
 
-        // Uncertain keys may have been served all the time. Their time keeps a later outage notable, but must not
-        // make that outage critical.
-        if !self.was_unserved && state == State::Uncertain {
+        // Uncertain keys may have been served all the time, so only enough of it counts to keep the outage notable.
+        if self.proven_ms.is_none() && state == State::Uncertain {
             start.since_ms = start.since_ms.max(now_ms.saturating_sub(NOTABLE_MS));
         }
-        if !self.was_unserved || (start.cause.is_part_of_move() && !cause.is_part_of_move()) {
+        if self.proven_ms.is_none() || (start.cause.is_part_of_move() && !cause.is_part_of_move()) {
             start.cause = cause;
+        }
+    }
+
+    /// Returns the start by which the outage is judged now.
+    ///
+    /// Earlier uncertainty keeps an outage notable, but must not make it critical. So the outage's age stands still
+    /// until its proven part alone is notable.
+    fn judged_start(&self, now_ms: u64) -> OutageStart {
+        let latest_ms = self.proven_ms.unwrap_or(0).min(now_ms.saturating_sub(NOTABLE_MS));
+        OutageStart {
+            since_ms: self.start.since_ms.max(latest_ms),
+            ..self.start
         }
     }
 
@@ -234,7 +248,7 @@ impl Tracks {
             let track = Track {
                 start: *start,
                 phase: Phase::Unproven { served_ms: lost_ms },
-                was_unserved: true,
+                proven_ms: Some(start.since_ms),
                 stopping_epoch: None,
                 // Any further failure is a repeated one.
                 failed_epoch: has_failed.then_some(0),
@@ -264,6 +278,7 @@ impl Tracks {
     pub fn shift(&mut self, shift: impl Fn(&mut u64)) {
         for track in self.0.values_mut() {
             shift(&mut track.start.since_ms);
+            track.proven_ms.iter_mut().for_each(&shift);
             if let Phase::Unproven { served_ms } | Phase::Ended { served_ms } = &mut track.phase {
                 shift(served_ms);
             }
@@ -308,7 +323,7 @@ impl Tracks {
                 add_keys(&mut relapses, &ended, keys);
             }
             let has_ended = matches!(track.phase, Phase::Ended { .. });
-            if has_ended && track.was_unserved {
+            if has_ended && track.proven_ms.is_some() {
                 let past = PastOutage {
                     cause,
                     since_ms,
@@ -323,7 +338,7 @@ impl Tracks {
 
         observed.starts.clear();
         for track in self.0.values().filter(|one| !matches!(one.phase, Phase::Ended { .. })) {
-            add_start(&mut observed.starts, track.start);
+            add_start(&mut observed.starts, track.judged_start(now_ms));
             if let Some(relapse) = &track.relapse {
                 add_keys(&mut relapses, relapse, track.start.keys);
             }

@@ -162,7 +162,9 @@ fn uncertainty_keeps_a_later_outage_notable_but_does_not_make_it_critical() {
         (leader.sees(index), leader.overdue()),
         (Some((Unserved, Cause::OwnerCrashed, 5)), 0)
     );
-    leader.wait(5_000);
+    leader.wait(9_000);
+    assert_eq!(leader.overdue(), 0);
+    leader.wait(1_000);
     assert_eq!(leader.overdue(), 2);
 }
 

@@ -83,6 +83,23 @@ fn crash_loop_keeps_its_clock_through_restarts_and_elections() {
 }
 
 #[test]
+fn earlier_uncertainty_does_not_make_a_short_crash_loop_critical() {
+    let mut leader = Leader::new(1, Ownership::Affinity);
+    leader.peers.remove(&0);
+    leader.wait(20_000);
+    assert_eq!(leader.sees(0), Some((Uncertain, Cause::OwnerSilent, 20)));
+
+    for _ in 0..2 {
+        leader.crash(0);
+        leader.wait(1_000);
+        leader.restart(0);
+    }
+    leader.wait(4_000);
+    assert_eq!(leader.sees(0), Some((Unserved, Cause::CrashLoop, 6)));
+    assert_eq!(leader.overdue(), 0);
+}
+
+#[test]
 fn crash_loop_gives_way_to_a_lasting_other_cause() {
     let mut leader = service(2);
     for _ in 0..3 {
