@@ -1,6 +1,7 @@
 //! The order in which a proxy starts and stops, and the steps that an [`agent`] shares with it.
 
 mod agent;
+mod peer;
 
 use std::{
     future::{pending, ready},

@@ -1,20 +1,24 @@
 //! The order in which an agent starts its service, joins, and stops.
 
 use std::{
-    net::{SocketAddr, UdpSocket},
+    net::SocketAddr,
     sync::Arc,
     time::{Duration, SystemTime},
 };
 
 use api_client::{
-    Client, Error, Peer, Result,
+    Client, Error, Result,
     peer::{self, Drain, Join, Member},
 };
 use proto::v1::RequestRules;
 use statemachine_rules::requests::Rules;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::{bind, linger, serve, set_up};
+use super::{
+    bind, linger,
+    peer::{describe_peer, endpoint, log_first_lease, own_address, report_failed_start},
+    serve, set_up,
+};
 use crate::{
     admin::Admin,
     custody::{Custody, Limits},
@@ -130,13 +134,6 @@ async fn check_and_follow(namespace: &Namespace, options: &AgentOptions, own_rul
         );
     }
     namespace.follow(own_rules, Role::Peer).await.map(Some)
-}
-
-/// Keeps a service whose new processes fail from looking stopped on purpose.
-async fn report_failed_start(peer: Join, reason: &str) {
-    if let Err(error) = peer.report_failed_start_because(reason).await {
-        tracing::info!(%error, "cannot report the failed start");
-    }
 }
 
 /// Chooses the port of a service that has no `--upstream`. It is reserved until the result is dropped.
@@ -430,73 +427,4 @@ impl Agent {
         tokio::spawn(log_first_lease(member.serving(), self.options.lease));
         Ok(member)
     }
-}
-
-fn endpoint(options: &AgentOptions, own: SocketAddr) -> String {
-    options.advertise.clone().unwrap_or(own.to_string())
-}
-
-/// Describes the peer, apart from its request rules.
-fn describe_peer(client: &Client, options: &AgentOptions, own: SocketAddr) -> Join {
-    let restart = 3 * options.routing.drain + options.settle + options.health.start_timeout;
-    let mut join = Peer::join(&options.service, endpoint(options, own))
-        .client(client.clone())
-        .zone(options.zone.clone().unwrap_or_default())
-        .restart_wait(options.restart_wait)
-        .stop_within(options.routing.stop_timeout())
-        .callback_timeout(restart + options.hook_timeout + MARGIN);
-    if !options.takes_all_namespaces() {
-        join = join.only_namespace(options.namespace());
-    }
-    if let Some(lease) = options.lease {
-        join = join.lease(lease);
-    }
-    if let Some(weight) = options.weight {
-        join = join.weight(weight);
-    }
-    if let Some(folder) = &options.state_dir {
-        join = join.run_dir(folder);
-    }
-    join
-}
-
-/// The mesh may grant less than was asked for. An operator should learn that before an outage.
-async fn log_first_lease(serving: peer::Serving, asked: Option<Duration>) {
-    while serving.lease() == peer::Lease::Pending {
-        sleep(Duration::from_millis(100)).await;
-    }
-    let peer::Lease::Held { left } = serving.lease() else {
-        return;
-    };
-    let lease_s = left.as_secs() + 1;
-    if asked > Some(left + MARGIN) {
-        tracing::warn!(
-            lease_s,
-            "the mesh grants less than --lease: the namespace's lease is the limit; raise it with `mesh namespaces policy --lease`"
-        );
-    } else {
-        tracing::info!(lease_s, "lease granted");
-    }
-}
-
-/// Returns a listener's address. If that is a wildcard, it takes this machine's address on the way to the mesh.
-fn own_address(client: &Client, listener: SocketAddr) -> Result<SocketAddr> {
-    if !listener.ip().is_unspecified() {
-        return Ok(listener);
-    }
-    // Connecting a UDP socket sends nothing.
-    let toward = |node: &api_client::Endpoint| {
-        let socket = UdpSocket::bind((listener.ip(), 0)).ok()?;
-        socket
-            .connect((node.host().trim_matches(['[', ']']), node.port()))
-            .ok()?;
-        Some(SocketAddr::new(
-            socket.local_addr().ok()?.ip().to_canonical(),
-            listener.port(),
-        ))
-    };
-    client.endpoints().iter().find_map(toward).ok_or_else(|| {
-        let hint = "give --listen an address of this machine instead of a wildcard";
-        Error::invalid("cannot find this machine's address", hint)
-    })
 }
