@@ -1,17 +1,23 @@
-//! The finding about keys whose own process fails. No shard moves because of them.
+//! The findings about keys with a process of their own, and about their databases. No shard moves because of them.
 
 use proto::v1::status::Finding;
 use serving::{KeyProcesses, Live};
 
 use super::{WARNING, finding, in_service};
 
+/// Every write waits for a sync, so users notice a mean time of this length.
+const SLOW_SYNC_MS: u64 = 1_000;
+
 pub(super) fn findings(live: Option<&Live>) -> impl Iterator<Item = Finding> {
     let services = live.into_iter().flat_map(|live| &live.key_processes);
-    services.filter_map(|(service, processes)| of_service(service, processes))
+    services.flat_map(|(service, processes)| {
+        let found = [failing_syncs, slow_syncs, failing_keys].map(|find| find(service, processes));
+        found.into_iter().flatten().map(|finding| in_service(finding, service))
+    })
 }
 
 /// Any client can name a key that fails, so this finding is never critical.
-fn of_service(service: &str, processes: &KeyProcesses) -> Option<Finding> {
+fn failing_keys(service: &str, processes: &KeyProcesses) -> Option<Finding> {
     let (peer, most) = processes.failed.iter().max_by_key(|(_, keys)| **keys)?;
     let summary = match processes.failed.values().copied().fold(0, u64::saturating_add) {
         1 => format!("the process of 1 key of {service} has failed in the last minute"),
@@ -20,8 +26,27 @@ fn of_service(service: &str, processes: &KeyProcesses) -> Option<Finding> {
     let detail = format!("{most} on {peer}");
     let hint =
         format!("read the log of {peer}, or open /keys at its --admin address. Both name each key and its failure");
-    Some(in_service(
-        finding("KEYS_FAILING", WARNING, summary, &detail, &hint),
-        service,
-    ))
+    Some(finding("KEYS_FAILING", WARNING, summary, &detail, &hint))
+}
+
+/// The requests that fail because of it have a critical finding of their own.
+fn failing_syncs(service: &str, processes: &KeyProcesses) -> Option<Finding> {
+    let (peer, most) = processes.failed_syncs.iter().max_by_key(|(_, syncs)| **syncs)?;
+    let summary = format!("{service} could not store or fetch a key's database in the last minute");
+    let detail = match most {
+        1 => format!("1 attempt has failed on {peer}"),
+        _ => format!("{most} attempts have failed on {peer}"),
+    };
+    let hint = format!("check the store of --store, and read the log of {peer}. It names each key and the cause");
+    Some(finding("SYNCS_FAILING", WARNING, summary, &detail, &hint))
+}
+
+fn slow_syncs(service: &str, processes: &KeyProcesses) -> Option<Finding> {
+    let (time_ms @ SLOW_SYNC_MS.., peer) = processes.slowest_syncs.as_ref()? else {
+        return None;
+    };
+    let summary = format!("the writes of {service} wait long for their store");
+    let detail = format!("a sync has taken {time_ms} ms on average on {peer} in the last minute");
+    let hint = "check the store of --store, and the size of the databases with `mesh databases list`";
+    Some(finding("SYNCS_SLOW", WARNING, summary, &detail, hint))
 }
