@@ -9,11 +9,13 @@
 #   - glewlwyd     an OpenID Connect provider, which tests sign-on
 #   - helm         renders and installs the chart
 #   - kubernetes   etcd, kube-apiserver, kube-controller-manager, kube-scheduler and kubectl, which test the chart
+#   - litestream   copies and restores the databases that follow their keys
 #   - mdbook       builds the manual's site
 #   - nginx        haproxy and traefik, which test the recipes of docs/services/gateways.md
 #   - postgresql   and redis, which test the recipes of docs/services/fencing.md
 #   - prometheus   the server, which tests the printed scrape configuration
 #   - promtool     tests the alert rules and checks the metrics' format
+#   - seaweedfs    `weed`, an S3 server for those databases
 #   - tomcat       catalina.sh and a Java runtime, for a recipe of docs/services/recipes.md
 #
 # Glewlwyd, HAProxy, nginx, PostgreSQL, Prometheus, Redis and Tomcat are unpacked from Debian's or Ubuntu's packages. They are
@@ -34,6 +36,8 @@ kubernetes)
     version=1.34.3 packages=("kubernetes-server=$version" "kubernetes-client=$version" etcd=3.4.16)
     programs=(etcd kube-apiserver kube-controller-manager kube-scheduler kubectl)
     ;;
+litestream) version=0.5.10 packages=("litestream=$version") ;;
+seaweedfs) version=4.18 packages=("seaweedfs=$version") programs=(weed) ;;
 traefik) version=3.7.1 packages=("traefik=$version") ;;
 glewlwyd) debs=(glewlwyd dbconfig-no-thanks) ;;
 haproxy | nginx | prometheus) debs=("$name") ;;

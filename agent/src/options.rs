@@ -2,6 +2,7 @@
 
 use std::{net::SocketAddr, num::NonZeroUsize, path::PathBuf, time::Duration};
 
+use agent_databases::FileName;
 use api_client::{
     Error, Result,
     peer::{STOP_WITHIN, Shard},
@@ -25,6 +26,7 @@ pub(crate) const REQUESTS_MAX: NonZeroUsize = NonZeroUsize::new(10_000).unwrap()
 /// The text in a command that the agent replaces with a free port.
 pub const PORT_PLACEHOLDER: &str = "{port}";
 pub(crate) const KEY_PLACEHOLDER: &str = "{key}";
+pub(crate) const FOLDER_PLACEHOLDER: &str = "{dir}";
 /// Each process needs one of the 4,536 ports above Linux's range for outgoing connections.
 const KEYS_MAX: i64 = 4_000;
 const NOT_PER_KEY: [&str; 6] = ["per_shard", "upstream", "reads", "cache", "hooks", "shards_file"];
@@ -62,6 +64,18 @@ pub struct AgentOptions {
     #[arg(long, value_name = "N", default_value = "100", value_parser = clap::value_parser!(u16).range(1..=KEYS_MAX))]
     #[arg(requires = "per_key", conflicts_with_all = NOT_PER_KEY, help_heading = "One process for each key")]
     pub(crate) max_keys: u16,
+    /// A SQLite database in the command's {dir} that follows its key through --store, such as data.db; repeatable
+    #[arg(long, value_name = "FILE", requires_all = ["per_key", "store"], conflicts_with_all = NOT_PER_KEY)]
+    #[arg(help_heading = "One process for each key")]
+    pub(crate) sqlite: Vec<FileName>,
+    /// The place for the keys' databases: s3://BUCKET/PREFIX, with ?endpoint=URL for another server than AWS, or file:///FOLDER. It needs Litestream
+    #[arg(
+        long,
+        value_name = "URL",
+        requires = "sqlite",
+        help_heading = "One process for each key"
+    )]
+    pub(crate) store: Option<String>,
     /// Refuse further requests with 503 while the service has this many to answer; open streams do not count
     #[arg(long, value_name = "N", default_value_t = REQUESTS_MAX, help_heading = "Routing")]
     max_requests: NonZeroUsize,
@@ -100,7 +114,7 @@ pub struct AgentOptions {
     /// The peer's relative capacity: twice the weight, twice the shards [default: 100]
     #[arg(long, value_name = "N", help_heading = "Placement and recovery")]
     pub(crate) weight: Option<u32>,
-    /// The folder of exit proofs [default: $MESH_RUN_DIR, or /tmp/meshkit-UID]
+    /// The folder of exit proofs, and of the running keys' databases [default: $MESH_RUN_DIR, or /tmp/meshkit-UID]
     #[arg(long, value_name = "DIR", value_parser = api_input::path::parse, help_heading = "Placement and recovery")]
     pub(crate) state_dir: Option<PathBuf>,
     #[command(flatten)]
@@ -283,6 +297,16 @@ impl AgentOptions {
             (
                 "the command has {shard}, but each process serves one key",
                 "write {key} instead",
+            )
+        } else if self.store.is_some() && !self.has_placeholder(FOLDER_PLACEHOLDER) {
+            (
+                "the command has no {dir}, so its databases would not follow their key",
+                "let each process keep its files there, as in `-- env DATABASE={dir}/data.db npm start`",
+            )
+        } else if self.store.is_none() && self.per_key && self.has_placeholder(FOLDER_PLACEHOLDER) {
+            (
+                "the command has {dir}, but no database follows its key",
+                "add --sqlite and --store, or write a folder with {key} on a shared disk",
             )
         } else if !is_routed && !self.routing.key.is_empty() {
             (

@@ -55,6 +55,14 @@ pub const TESTED: &[Plant] = &[
     Plant::new("driver::tests::declared_leases::next_leader_waits_for_a_lease_from_before_it_was_lowered", "forgotten-declared-lease", "Waits ignore the longer lease that a namespace declared before."),
     Plant::new("driver::tests::declared_leases::new_namespace_gets_no_shards_until_the_longest_pause_has_ended", "creation-in-pause", "A new namespace gets shards while a lost namespace of its name may still be served."),
     Plant::new("driver::tests::declared_leases::name_passes_to_a_longer_lease_only_once_the_passive_cluster_knows", "reused-name", "A name passes to a service with a longer lease before the passive clusters know it."),
+    Plant::new("run::tests::no_acknowledged_write_is_lost_in_any_order_of_steps", "one-folder", "All runs of a key upload to one folder."),
+    Plant::new("run::tests::no_acknowledged_write_is_lost_in_any_order_of_steps", "no-check-after-reserving", "A run that has lost its key goes on after reserving a number."),
+    Plant::new("run::tests::no_acknowledged_write_is_lost_in_any_order_of_steps", "unmarked-source", "A run restores a copy that is not marked ready."),
+    Plant::new("run::tests::no_acknowledged_write_is_lost_in_any_order_of_steps", "mark-before-snapshot", "A copy is marked ready before its upload."),
+    Plant::new("run::tests::no_acknowledged_write_is_lost_in_any_order_of_steps", "prune-without-check", "A run that has lost its key deletes the lower copies."),
+    Plant::new("run::tests::no_acknowledged_write_is_lost_in_any_order_of_steps", "answer-before-upload", "A response does not wait for the upload of its commits."),
+    Plant::new("run::tests::no_acknowledged_write_is_lost_in_any_order_of_steps", "answer-without-check", "A response leaves although the key's claim has ended."),
+    Plant::new("run::tests::no_acknowledged_write_is_lost_in_any_order_of_steps", "check-before-upload", "A response's claim is checked before the upload, and not after it."),
 ];
 
 /// The bugs that a scenario has to catch.

@@ -2,6 +2,7 @@
 
 use std::{error::Error, io, sync::Arc, time::Duration};
 
+use agent_databases::{Gate, Withheld};
 use h2::Reason;
 use http::{
     HeaderValue, Request, Response, StatusCode, Uri, Version,
@@ -62,10 +63,12 @@ impl SendError {
 }
 
 type Sent = Result<Response<EitherBody<Incoming, Download>>, SendError>;
-type Transport = Stream<Either<TcpStream, Box<TlsStream<TcpStream>>>>;
+type Transport = Stream<Either<TcpStream, Either<Box<TlsStream<TcpStream>>, Box<Withheld<TcpStream>>>>>;
 
 pub(crate) struct Client {
     tls: Option<TlsClient>,
+    /// Present if all that the server sends must wait until its commits are stored.
+    gate: Option<Gate>,
     take: Take,
     connect_timeout: Duration,
     /// True if the servers are peers, which send nothing beyond a response's end.
@@ -91,6 +94,7 @@ impl Client {
     pub fn plain() -> Self {
         Self {
             tls: None,
+            gate: None,
             take: Socket::outgoing,
             connect_timeout: CONNECT_TIMEOUT,
             is_for_peers: false,
@@ -98,6 +102,11 @@ impl Client {
             shared: Connections::new(SHARED_CALLS_MAX),
             single: Connections::new(1),
         }
+    }
+
+    /// Returns a client for the requests to a process whose output may have to pass a gate.
+    pub fn behind(gate: Option<Gate>) -> Self {
+        Self { gate, ..Self::plain() }
     }
 
     /// Returns a client for peers. It uses TLS if the options name an authority.
@@ -210,9 +219,13 @@ impl Client {
             let stream = TcpStream::connect((host, authority.port_u16().unwrap_or(80))).await?;
             stream.set_nodelay(true)?;
             keep_alive(&stream);
-            let stream = match &self.tls {
-                Some(tls) => Either::Right(Box::new(Box::pin(tls.connect(host, protocol, stream)).await?)),
-                None => Either::Left(stream),
+            let stream = if let Some(gate) = &self.gate {
+                Either::Right(Either::Right(Box::new(Withheld::new(stream, gate.clone()))))
+            } else if let Some(tls) = &self.tls {
+                let secured = Box::pin(tls.connect(host, protocol, stream)).await?;
+                Either::Right(Either::Left(Box::new(secured)))
+            } else {
+                Either::Left(stream)
             };
 
             let empty_data = match protocol {

@@ -6,6 +6,7 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use agent_databases::User;
 use api_client::{
     Client, Error, Result,
     peer::{self, Drain, Join, Member},
@@ -34,7 +35,7 @@ use crate::{
         duty::ServiceDuty,
         keeper::{self, foreign},
         launcher::Launcher,
-        per_key::PerKey,
+        per_key::{PerKey, Storage},
         per_shard::PerShard,
         pool::{Pool, PoolDrain, stop_processes},
         ports::Port,
@@ -61,7 +62,7 @@ pub async fn run_agent(client: Client, mut options: AgentOptions) -> Result<u8> 
         .listen
         .map(|address| bind(address, &options.routing))
         .transpose()?;
-    let Some((namespace, followed)) = signals
+    let Some((namespace, (followed, storage))) = signals
         .or(connect(&client, &options, listener.as_ref()))
         .await
         .transpose()?
@@ -80,6 +81,7 @@ pub async fn run_agent(client: Client, mut options: AgentOptions) -> Result<u8> 
         options: Arc::new(options),
         client,
         namespace,
+        storage,
         admin,
     };
     let entrance = listener
@@ -93,22 +95,53 @@ pub async fn run_agent(client: Client, mut options: AgentOptions) -> Result<u8> 
     result
 }
 
-/// Waits for the mesh, and checks the flags against the namespace. Only an agent that takes requests follows its rules.
+/// Only an agent that takes requests follows its namespace's rules, and only one with `--store` has a storage.
+type Prepared = (Option<Followed>, Option<Arc<Storage>>);
+
+/// Waits for the mesh, and checks the flags against the namespace.
 async fn connect(
     client: &Client,
     options: &AgentOptions,
     listener: Option<&Listener>,
-) -> Result<(Namespace, Option<Followed>)> {
+) -> Result<(Namespace, Prepared)> {
     let own_rules = options.routing.own_rules()?;
     let namespace = Namespace::connect(client, options.namespace()).await?;
 
-    let followed = check_and_follow(&namespace, options, own_rules).await;
-    if let Err(error) = &followed
+    let prepared = async {
+        let followed = check_and_follow(&namespace, options, own_rules).await?;
+        Result::Ok((followed, open_storage(&namespace, options).await?))
+    };
+    let prepared = prepared.await;
+    if let Err(error) = &prepared
         && let Some(own) = listener.and_then(|listener| own_address(client, listener.address).ok())
     {
         report_failed_start(describe_peer(client, options, own), error.detail()).await;
     }
-    Ok((namespace, followed?))
+    Ok((namespace, prepared?))
+}
+
+async fn open_storage(namespace: &Namespace, options: &AgentOptions) -> Result<Option<Arc<Storage>>> {
+    let Some(url) = &options.store else {
+        return Ok(None);
+    };
+    if namespace.has_overlap() || !namespace.is_exclusive {
+        return Err(Error::invalid(
+            format!(
+                "cannot serve {} with --store: two processes of a key would lose each other's writes",
+                namespace.name
+            ),
+            "use a namespace with exclusive ownership and the hand-off `exclusive`, which are the defaults",
+        ));
+    }
+
+    let user = User {
+        namespace: namespace.name.clone(),
+        created_ms: namespace.created_ms,
+    };
+    let namespace = namespace.clone();
+    Storage::open(url, options, user, move || namespace.has_overlap())
+        .await
+        .map(Some)
 }
 
 async fn check_and_follow(namespace: &Namespace, options: &AgentOptions, own_rules: Rules) -> Result<Option<Followed>> {
@@ -123,12 +156,12 @@ async fn check_and_follow(namespace: &Namespace, options: &AgentOptions, own_rul
             "the namespace's hand-off is `overlap`, so a move kills the service without SIGTERM: it must save before it responds"
         );
     }
-    if options.per_key && (namespace.has_overlap() || !namespace.is_exclusive) {
+    if options.per_key && options.store.is_none() && (namespace.has_overlap() || !namespace.is_exclusive) {
         tracing::warn!(
             "a key can have two processes at once, because its namespace has affinity ownership or the hand-off `overlap`"
         );
     }
-    if options.per_key && !options.has_placeholder(KEY_PLACEHOLDER) {
+    if options.per_key && options.store.is_none() && !options.has_placeholder(KEY_PLACEHOLDER) {
         tracing::warn!(
             "the command has no {{key}}: unless it reads MESH_KEY_NAME, the processes of all keys share their files"
         );
@@ -157,6 +190,7 @@ struct Agent {
     /// The rules to join with; `None` without `--listen`.
     rules: Option<RequestRules>,
     namespace: Namespace,
+    storage: Option<Arc<Storage>>,
     custody: Arc<Custody>,
     admin: Arc<Admin>,
 }
@@ -327,7 +361,8 @@ impl Agent {
     fn new_pool(&self, launcher: &Arc<Launcher>, entrance: Option<&mut Entrance>) -> Arc<dyn Pool> {
         match entrance {
             Some(Entrance { relay, .. }) if self.options.per_key => {
-                relay.keys.insert(PerKey::new(launcher, &self.admin.reporter)).clone()
+                let keys = PerKey::new(launcher, self.storage.clone(), &self.admin.reporter);
+                relay.keys.insert(keys).clone()
             }
             Some(_) | None => PerShard::new(launcher),
         }

@@ -28,14 +28,8 @@ pub(super) struct Child {
 
 impl Child {
     /// Starts a keeper. The command starts with the first [`Child::run_until`].
-    pub fn new(command: &[String], variables: &[(&str, String)]) -> io::Result<Self> {
-        let variables = variables
-            .iter()
-            .map(|(name, value)| ((*name).to_owned(), value.clone()));
-        let (socket, exit) = supervisor::spawn(&Program {
-            command: command.to_vec(),
-            variables: variables.collect(),
-        })?;
+    pub fn new(program: &Program) -> io::Result<Self> {
+        let (socket, exit) = supervisor::spawn(program)?;
         Ok(Self { socket, exit })
     }
 

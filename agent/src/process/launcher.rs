@@ -1,7 +1,7 @@
 //! One run of the command for a shard or a key: its start, and its end.
 
 use std::{
-    io,
+    env, io,
     num::NonZero,
     sync::{
         Arc, OnceLock,
@@ -11,6 +11,7 @@ use std::{
     time::Duration,
 };
 
+use agent_databases::{Gate, is_credential_variable};
 use api_client::peer::{Lease, Member};
 use futures::FutureExt as _;
 use statemachine_rules::backoff::Backoff;
@@ -20,8 +21,8 @@ use tokio::{
 };
 
 use super::{
-    child::Child, leases::LeasedChildren, pool::StopOrders, ports::Port, unsaved::describe_failed_stop,
-    upstream::Upstream,
+    child::Child, keeper::order::Program, leases::LeasedChildren, pool::StopOrders, ports::Port,
+    unsaved::describe_failed_stop, upstream::Upstream,
 };
 use crate::{
     custody::Custody,
@@ -55,6 +56,8 @@ pub(super) struct Job {
     pub placeholders: Vec<(&'static str, String)>,
     pub variables: Vec<(&'static str, String)>,
     pub needs_lease: bool,
+    /// Present if its output must wait until its databases are stored.
+    pub gate: Option<Gate>,
 }
 
 /// The parts of a run that exist so far. Its start can be cancelled at any point.
@@ -104,7 +107,10 @@ impl Launcher {
         // Each run tries another port, since closed connections can block the last one.
         let port = Port::reserve(&format!("{:?}", Instant::now())).map_err(describe_unstarted)?;
         let number = port.number;
-        let upstream = Arc::clone(run.upstream.insert(Upstream::on_port(port, &self.options.health)));
+        let upstream = Arc::clone(
+            run.upstream
+                .insert(Upstream::on_port(port, job.gate.clone(), &self.options.health)),
+        );
         let child = self.launch(job, run, Some(number)).map_err(describe_unstarted)?;
 
         let started = upstream.started(&child).shared();
@@ -124,7 +130,16 @@ impl Launcher {
                 .for_each(|word| *word = word.replace(placeholder, text));
         }
 
-        let child = run.child.insert(Child::new(&command, &job.variables)?).clone();
+        let variables = job.variables.iter();
+        let program = Program {
+            command,
+            variables: variables
+                .map(|(name, value)| ((*name).to_owned(), value.clone()))
+                .collect(),
+            hidden_variables: self.hidden_variables(),
+            output: None,
+        };
+        let child = run.child.insert(Child::new(&program)?).clone();
         let proof = job.member.exit_proof();
         if job.needs_lease {
             self.leased(&job.member).run(&child, proof.as_ref())?;
@@ -132,6 +147,15 @@ impl Launcher {
             child.run_until(None, proof.as_ref())?;
         }
         Ok(child)
+    }
+
+    /// The credentials of the store would let one key's process read and change all keys.
+    fn hidden_variables(&self) -> Vec<String> {
+        if self.options.store.is_none() {
+            return Vec::new();
+        }
+        let names = env::vars_os().filter_map(|(name, _)| name.into_string().ok());
+        names.filter(|name| is_credential_variable(name)).collect()
     }
 
     /// Ends a run with the grace of its stop, which may still fall to zero.

@@ -7,8 +7,9 @@
 //!    and waits for all their processes in the table.
 
 mod key_process;
-mod name;
+mod puts;
 mod setbacks;
+mod storage;
 mod table;
 mod visit;
 
@@ -20,6 +21,7 @@ use std::{
     time::Duration,
 };
 
+use agent_databases::KeyName;
 use api_client::{
     peer::{Claim, Listener, Owner, Resizing, Shard, StopReason},
     shards::Token,
@@ -36,10 +38,13 @@ use tokio::{
     time::{Instant, sleep},
 };
 
-pub(crate) use self::visit::{KeyRefusal, Visit, Waiter, Wake};
 use self::{
     key_process::KeyProcess,
     table::{Entry, Table},
+};
+pub(crate) use self::{
+    storage::Storage,
+    visit::{KeyRefusal, Visit, Waiter, Wake},
 };
 use super::{
     launcher::Launcher,
@@ -69,23 +74,27 @@ struct Keys {
     room: Semaphore,
     waiters: AtomicUsize,
     unsaved: UnsavedKeys,
+    /// Present if databases follow their keys.
+    storage: Option<Arc<Storage>>,
     reporter: Arc<Reporter>,
     /// The agent's main runtime. The one for requests must not wait for a keeper.
     runtime: Handle,
 }
 
 impl PerKey {
-    pub fn new(launcher: &Arc<Launcher>, reporter: &Arc<Reporter>) -> Arc<Self> {
+    pub fn new(launcher: &Arc<Launcher>, storage: Option<Arc<Storage>>, reporter: &Arc<Reporter>) -> Arc<Self> {
         let keys = Arc::new(Keys {
             launcher: Arc::clone(launcher),
             table: Mutex::new(Table::new(launcher.options.routing.drain)),
             room: Semaphore::new(launcher.options.max_keys.into()),
             waiters: AtomicUsize::new(0),
             unsaved: UnsavedKeys::default(),
+            storage,
             reporter: Arc::clone(reporter),
             runtime: Handle::current(),
         });
         tokio::spawn(Arc::clone(&keys).stop_idle_processes());
+        tokio::spawn(puts::take_puts(Arc::clone(&keys)));
         Arc::new(Self(keys))
     }
 
@@ -117,9 +126,9 @@ impl Keys {
 
     /// Adds a sleeping key to the table, and begins its start. Returns `None` if the key can no longer be claimed.
     fn start(self: &Arc<Self>, table: &mut Table, key: &[u8], hash: u64) -> Result<Option<table::Id>, KeyRefusal> {
-        let name = name::escape(key).ok_or(KeyRefusal::TooLong(name::BYTES_MAX))?;
+        let name = KeyName::of(key).ok_or(KeyRefusal::TooLong(KeyName::BYTES_MAX))?;
         let now = Instant::now();
-        table.setbacks.check(&name, now)?;
+        table.setbacks.check(name.as_str(), now)?;
         let max_keys = usize::from(self.launcher.options.max_keys);
         if table.count_busy() >= max_keys {
             return Err(KeyRefusal::NoRoom);
@@ -135,10 +144,14 @@ impl Keys {
             return Ok(None);
         };
         let (stopper, orders) = Stopper::new(claim.token);
-        let id = table.insert(hash, Entry::new(key, name.clone(), stopper, now));
+        let id = table.insert(hash, Entry::new(key, name.as_str().to_owned(), stopper, now));
 
-        let process = KeyProcess::new(self, member, id, key, name, claim);
-        self.runtime.spawn(process.run(orders));
+        let databases = self
+            .storage
+            .as_ref()
+            .map(|storage| storage.for_run(member, &name, &self.reporter));
+        let process = KeyProcess::new(self, member, id, &name, claim, databases.as_ref());
+        self.runtime.spawn(process.run(orders, databases));
         Ok(Some(id))
     }
 
@@ -195,6 +208,7 @@ impl Upstreams for PerKey {
         let awake = self.0.reporter.metrics.awake_keys.get().unsigned_abs();
         figures.insert(AWAKE_KEYS.to_owned(), awake);
         figures.insert(FAILED_KEYS.to_owned(), table.setbacks.count_failures(Instant::now()));
+        figures.extend(self.0.storage.iter().flat_map(|storage| storage.figures()));
         figures
     }
 }

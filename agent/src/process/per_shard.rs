@@ -62,6 +62,7 @@ impl PerShard {
             variables,
             // Only the ownership of the agent's own namespace is known.
             needs_lease: custody.is_exclusive || custody.keys_of(shard).is_none(),
+            gate: None,
         }
     }
 }

@@ -18,6 +18,7 @@ use tokio::sync::watch;
 
 use super::{
     child::Child,
+    keeper::order::Program,
     memory::{Mark, Memory},
     unsaved::{describe_failed_stop, report_unsaved},
     upstream::{Ending, Upstream, Upstreams},
@@ -114,7 +115,11 @@ impl Service {
             let hint = "read the command's output above, and check --upstream, --health and --start-timeout";
             Error::invalid(format!("cannot start `{program}`: {why}"), hint)
         };
-        let child = Child::new(&self.command, &[]).map_err(|error| unstarted(error.to_string()))?;
+        let program = Program {
+            command: self.command.clone(),
+            ..Program::default()
+        };
+        let child = Child::new(&program).map_err(|error| unstarted(error.to_string()))?;
         match &mut *self.child.lock() {
             _ if self.is_stopped() => return Err(unstarted("the agent is stopping".to_owned())),
             latest => *latest = Some(child.clone()),

@@ -2,6 +2,7 @@
 
 use std::{fmt, sync::Arc, time::Duration};
 
+use agent_databases::Gate;
 use api_client::peer::Claim;
 use tokio::time::{Instant, timeout};
 
@@ -58,18 +59,19 @@ impl fmt::Display for Ending {
 
 impl Upstream {
     pub fn new(address: String, health: &HealthOptions) -> Arc<Self> {
-        Self::with_port(address, None, health)
+        Self::with_port(address, None, Client::plain(), health)
     }
 
-    pub(super) fn on_port(port: Port, health: &HealthOptions) -> Arc<Self> {
-        Self::with_port(format!("127.0.0.1:{}", port.number), Some(port), health)
+    pub(super) fn on_port(port: Port, gate: Option<Gate>, health: &HealthOptions) -> Arc<Self> {
+        let address = format!("127.0.0.1:{}", port.number);
+        Self::with_port(address, Some(port), Client::behind(gate), health)
     }
 
-    fn with_port(address: String, port: Option<Port>, health: &HealthOptions) -> Arc<Self> {
+    fn with_port(address: String, port: Option<Port>, requests: Client, health: &HealthOptions) -> Arc<Self> {
         Arc::new(Self {
             address,
             client: Client::own(),
-            requests: Client::plain(),
+            requests,
             progress: Arc::default(),
             telemetry: Telemetry::default(),
             health: health.clone(),

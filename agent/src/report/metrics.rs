@@ -33,6 +33,8 @@ pub(crate) struct Metrics {
     pub awake_keys: Gauge,
     pub key_starts: Counter,
     pub key_failures: Counter,
+    pub sync_duration: Histogram,
+    pub sync_failures: Counter,
     pub(super) duration: Histogram,
     pub(super) dropped_lines: Counter,
 }
@@ -62,6 +64,8 @@ impl Metrics {
             awake_keys: Gauge::default(),
             key_starts: Counter::default(),
             key_failures: Counter::default(),
+            sync_duration: Histogram::new(exponential_buckets(0.001, 2.0, 16)),
+            sync_failures: Counter::default(),
             duration: Histogram::new(exponential_buckets(0.000_5, 2.0, 16)),
             dropped_lines: Counter::default(),
         };
@@ -125,6 +129,10 @@ impl Metrics {
         registry.register("key_starts", help, self.key_starts.clone());
         let help = "Processes of a key that have failed to start, to run or to stop";
         registry.register("key_failures", help, self.key_failures.clone());
+        let help = "Time to store a key's commits";
+        registry.register("sync_duration_seconds", help, self.sync_duration.clone());
+        let help = "Failed attempts to store or fetch a key's databases";
+        registry.register("sync_failures", help, self.sync_failures.clone());
         let help = "Time until the start of the response";
         registry.register("request_duration_seconds", help, self.duration.clone());
         let help = "Time until the lease expires";

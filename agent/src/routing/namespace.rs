@@ -40,6 +40,8 @@ pub(crate) struct Namespace {
     pub router: Router,
     pub is_exclusive: bool,
     pub is_elastic: bool,
+    /// The time of its creation, in ms since 1970.
+    pub created_ms: u64,
     has_one_shard: bool,
     has_overlap: Arc<AtomicBool>,
     declared: Rules,
@@ -64,6 +66,9 @@ impl Namespace {
             router,
             is_exclusive: found.ownership() != Ownership::Affinity,
             is_elastic: found.elastic.is_some(),
+            created_ms: found.created_at.map_or(0, |time| {
+                time.seconds.unsigned_abs() * 1_000 + u64::from(time.nanos.unsigned_abs() / 1_000_000)
+            }),
             has_one_shard: found.elastic.is_none() && found.shards == 1,
             has_overlap: Arc::new(has_overlap(&found).into()),
             declared: declared_rules(&found),

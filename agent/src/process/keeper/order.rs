@@ -8,6 +8,7 @@ use std::{
         fd::{AsFd as _, BorrowedFd, OwnedFd},
         unix::fs::FileExt as _,
     },
+    path::PathBuf,
     process::Command,
 };
 
@@ -107,11 +108,15 @@ impl Order {
 }
 
 /// The command that a keeper runs.
-#[derive(Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 pub(in crate::process) struct Program {
     pub command: Vec<String>,
     /// Added to the agent's environment.
     pub variables: Vec<(String, String)>,
+    /// Removed from the agent's environment.
+    pub hidden_variables: Vec<String>,
+    /// The file that gets its output and its errors. It then runs in that file's folder.
+    pub output: Option<PathBuf>,
 }
 
 impl Program {
@@ -133,6 +138,14 @@ impl Program {
         let (program, arguments) = self.command.split_first().ok_or(io::ErrorKind::NotFound)?;
         let mut command = Command::new(program);
         command.args(arguments).envs(self.variables.iter().cloned());
+        for name in &self.hidden_variables {
+            command.env_remove(name);
+        }
+        if let Some(path) = &self.output {
+            let output = File::create(path)?;
+            command.stdout(output.try_clone()?).stderr(output);
+            command.current_dir(path.parent().ok_or(io::ErrorKind::NotFound)?);
+        }
         Ok(command)
     }
 }

@@ -1,9 +1,15 @@
 //! One run of a key's process, from the key's first request to the exit.
 
-use std::{future::pending, pin::pin, sync::Arc, time::Duration};
+use std::{
+    future::pending,
+    pin::pin,
+    sync::{Arc, atomic::Ordering},
+    time::Duration,
+};
 
+use agent_databases::{KeyDatabases, KeyName};
 use api_client::peer::{Claim, Member};
-use futures::FutureExt as _;
+use futures::{FutureExt as _, future::OptionFuture};
 use http::HeaderValue;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use prometheus_client::metrics::gauge::Gauge;
@@ -12,10 +18,10 @@ use tokio::{
     time::{Instant, sleep, timeout, timeout_at},
 };
 
-use super::{KeyRefusal, Keys, table::Id};
+use super::{KeyRefusal, Keys, storage::explain, table::Id};
 use crate::{
     http::sockets::Socket,
-    options::KEY_PLACEHOLDER,
+    options::{FOLDER_PLACEHOLDER, KEY_PLACEHOLDER},
     process::{
         child::Child,
         launcher::{Job, Run, STABLE_AFTER, START_TURN_MAX},
@@ -35,6 +41,8 @@ const AWAKE_MIN: Duration = Duration::from_secs(1);
 const CHECKS_REVIEWED_EVERY: Duration = Duration::from_secs(1);
 /// The agent has a socket to each process's keeper, a share in the exit proof, and the reservation of a port.
 const DESCRIPTORS: usize = 3;
+/// For each database, the agent also has the file, a socket to Litestream and one to its keeper, and Litestream's folder.
+const DESCRIPTORS_OF_DATABASE: usize = 4;
 /// The characters that a segment of a URL's path needs escaped.
 const ESCAPED_IN_URL: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~');
 
@@ -59,6 +67,7 @@ pub(super) struct KeyProcess {
 #[derive(Default)]
 struct KeyRun<'a> {
     run: Run,
+    databases: Option<KeyDatabases>,
     room: Option<Room<'a>>,
     awake_since: Option<Instant>,
 }
@@ -77,11 +86,20 @@ impl Drop for Room<'_> {
 }
 
 impl KeyProcess {
-    pub fn new(keys: &Arc<Keys>, member: &Member, id: Id, key: &[u8], name: String, claim: Claim) -> Self {
+    pub fn new(
+        keys: &Arc<Keys>,
+        member: &Member,
+        id: Id,
+        name: &KeyName,
+        claim: Claim,
+        databases: Option<&KeyDatabases>,
+    ) -> Self {
+        let key = name.key();
+        let name = name.as_str().to_owned();
         let (_, run_number) = id;
         let fence = format!("{}{run_number:020}", claim.token.fence());
         let custody = &keys.launcher.custody;
-        let job = Job {
+        let mut job = Job {
             member: member.clone(),
             placeholders: vec![
                 (KEY_PLACEHOLDER, name.clone()),
@@ -90,16 +108,22 @@ impl KeyProcess {
             variables: vec![
                 ("MESH_NAMESPACE", custody.namespace.clone()),
                 ("MESH_KEY_NAME", name.clone()),
-                ("MESH_KEY_IN_URL", percent_encode(key, ESCAPED_IN_URL).to_string()),
+                ("MESH_KEY_IN_URL", percent_encode(&key, ESCAPED_IN_URL).to_string()),
                 ("MESH_FENCING_TOKEN", claim.token.to_string()),
                 ("MESH_FENCE", fence.clone()),
             ],
             needs_lease: custody.is_exclusive,
+            gate: databases.map(KeyDatabases::gate),
         };
+        if let Some(databases) = databases {
+            let folder = databases.folder().to_string_lossy().into_owned();
+            job.placeholders.push((FOLDER_PLACEHOLDER, folder));
+        }
+
         Self {
             keys: Arc::clone(keys),
             id,
-            key: key.to_vec(),
+            key,
             name,
             claim,
             fence,
@@ -107,8 +131,11 @@ impl KeyProcess {
         }
     }
 
-    pub async fn run(self, mut orders: StopOrders) {
-        let mut current = KeyRun::default();
+    pub async fn run(self, mut orders: StopOrders, databases: Option<KeyDatabases>) {
+        let mut current = KeyRun {
+            databases,
+            ..KeyRun::default()
+        };
         let setback = tokio::select! {
             biased;
             _ = orders.grace() => None,
@@ -126,6 +153,9 @@ impl KeyProcess {
                 .launcher
                 .stop(&current.run, &mut orders, "a key's process")
                 .await;
+        }
+        if let Some(databases) = current.databases.take() {
+            unsaved = self.store_last_commits(databases, &mut orders).await.or(unsaved);
         }
         drop(current);
 
@@ -146,6 +176,18 @@ impl KeyProcess {
                 .report(&self.job.member, namespace, hash, &why, was_idle)
                 .await;
         }
+    }
+
+    /// Returns the reason why they are not stored. A run that has lost its key drops them, because no client has seen them.
+    async fn store_last_commits(&self, databases: KeyDatabases, orders: &mut StopOrders) -> Option<String> {
+        let launcher = &self.keys.launcher;
+        let error = tokio::select! {
+            biased;
+            () = orders.until_kill() => return None,
+            finished = databases.finish(launcher.options.routing.drain) => finished.err()?,
+        };
+        launcher.failure_code.fetch_max(1, Ordering::Relaxed);
+        Some(explain(&error))
     }
 
     /// Returns false if the process may have been killed because the key is no longer served here.
@@ -172,6 +214,10 @@ impl KeyProcess {
     /// Starts the command, and watches it until it ends by itself or fails.
     async fn serve<'a>(&'a self, current: &mut KeyRun<'a>) -> Result<(), KeyRefusal> {
         let (child, upstream) = self.start(current).await?;
+        if let Some(databases) = &mut current.databases {
+            databases.begin_serving().await.map_err(failed)?;
+        }
+
         let server = Arc::new(Server {
             upstream,
             fence: self.fence.parse().ok(),
@@ -186,7 +232,13 @@ impl KeyProcess {
         load.becomes_stream();
         load.excuse();
 
-        match self.ending(&child, &server).await {
+        let ending = tokio::select! {
+            ending = self.ending(&child, &server) => ending,
+            Some(error) = OptionFuture::from(current.databases.as_mut().map(KeyDatabases::keep_stored)) => {
+                return Err(failed(error));
+            }
+        };
+        match ending {
             Ending::Exited(0) if now.elapsed() >= AWAKE_MIN => Ok(()),
             ending => Err(KeyRefusal::Failed(ending.to_string())),
         }
@@ -207,6 +259,13 @@ impl KeyProcess {
         });
 
         self.keys.table.lock().mark_starting(self.id);
+        if let Some(databases) = &mut current.databases {
+            // A restore mostly waits for the store, and a slow one must not delay the starts of other keys.
+            drop(turn);
+            databases.restore().await.map_err(failed)?;
+            turn = launcher.turns.acquire().await.ok();
+        }
+
         self.keys.reporter.metrics.key_starts.inc();
         let started = launcher.start_server(&self.job, &mut current.run, turn).await;
         started.map_err(|why| match current.run.child.as_ref().and_then(Child::exit_code) {
@@ -235,7 +294,8 @@ impl KeyProcess {
             () = make_room => return Err(KeyRefusal::NoRoom),
         };
 
-        let descriptors: Option<Vec<_>> = (0..DESCRIPTORS).map(|_| Socket::incoming()).collect();
+        let count = DESCRIPTORS + DESCRIPTORS_OF_DATABASE * options.sqlite.len();
+        let descriptors: Option<Vec<_>> = (0..count).map(|_| Socket::incoming()).collect();
         let too_many = "cannot start it: the agent has reached its limit of open files; raise `ulimit -n`";
         let _descriptors = descriptors.ok_or_else(|| KeyRefusal::Failed(too_many.to_owned()))?;
         let awake_keys = &self.keys.reporter.metrics.awake_keys;
@@ -274,4 +334,8 @@ impl KeyProcess {
             }
         }
     }
+}
+
+fn failed(error: api_client::Error) -> KeyRefusal {
+    KeyRefusal::Failed(explain(&error))
 }

@@ -185,6 +185,16 @@ impl Table {
         true
     }
 
+    /// Begins the stop of a key that is awake, even if it has requests.
+    pub fn stop_if_awake(&mut self, hash: u64, key: &[u8]) {
+        if let Some(id) = self.find(hash, key)
+            && matches!(self.entries[&id].state, State::Awake(_))
+        {
+            self.mark_stopping(id);
+            self.entries[&id].stopper.order(self.grace);
+        }
+    }
+
     /// Counts the processes that cannot make room for another: those that are starting, or have a request.
     pub fn count_busy(&self) -> usize {
         self.entries.len() - self.idle.len() - self.stopping - self.queued

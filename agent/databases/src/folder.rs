@@ -1,0 +1,285 @@
+//! The folder `{dir}` of one run, and the Litestream that uploads its databases.
+//!
+//! A copy ends once it has many pieces, or the WAL has grown much. Until the next commit has no Litestream to hold the
+//! WAL, SQLite's own checkpoint can then empty it. That commit begins the next copy.
+
+mod advice;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    fs::{self, File},
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use api_client::{Error, Result};
+use futures::future::try_join_all;
+
+pub(crate) use self::advice::Advice;
+use crate::{
+    errors::{on_disk, unavailable, with_disk},
+    gate::{ReadStamp, Stamp},
+    home::{Home, Scratch},
+    layout::{self, Pieces},
+    listing::Origin,
+    litestream::{Daemon, Litestream},
+    names::{FileName, KeyName},
+    run::Disk,
+    sqlite::WalIndex,
+    store::Store,
+};
+
+/// A restore fetches every piece. A larger database gets more of them, because a new copy costs more there.
+const PIECES_MIN: u64 = 64;
+const PIECES_MAX: u64 = 1_000;
+const BYTES_FOR_EACH_FURTHER_PIECE: u64 = 32 * 1024;
+/// The WAL may grow by the database's size during one copy, or else by this much.
+const WAL_GROWTH_MIN: u64 = 16 << 20;
+
+/// The parts that the folders of all keys share.
+pub(crate) struct Workshop {
+    pub store: Store,
+    pub litestream: Litestream,
+    pub home: Home,
+    pub advice: Advice,
+}
+
+impl Workshop {
+    /// Writes a database to a new file.
+    pub async fn fetch(&self, origin: Origin, to: &Path) -> Result<()> {
+        match origin {
+            Origin::Put(object) => self.store.download(&object, to).await,
+            Origin::Pieces(pieces) => {
+                self.litestream
+                    .restore(&self.store, pieces, self.home.scratch(), to)
+                    .await
+            }
+        }
+    }
+}
+
+pub(crate) struct Folder {
+    workshop: Arc<Workshop>,
+    key: KeyName,
+    pub path: PathBuf,
+    /// The databases of `--sqlite`, and any others that the store has for this key. Those must not get lost either.
+    files: Arc<parking_lot::Mutex<BTreeSet<FileName>>>,
+    /// The databases that exist. An open file keeps its number from being used again, so a replaced one is noticed.
+    known: BTreeMap<FileName, File>,
+    upload: Option<Upload>,
+    _scratch: Scratch,
+}
+
+/// The Litestream of the present copy.
+struct Upload {
+    daemon: Daemon,
+    /// The databases of this copy, each with its WAL at the beginning and at the last sync.
+    wals: BTreeMap<FileName, WalSizes>,
+}
+
+#[derive(Default)]
+struct WalSizes {
+    first: u64,
+    synced: u64,
+}
+
+impl Folder {
+    pub fn new(workshop: &Arc<Workshop>, key: &KeyName, files: &[FileName]) -> Self {
+        let scratch = workshop.home.scratch();
+        Self {
+            workshop: Arc::clone(workshop),
+            key: key.clone(),
+            path: scratch.path().join(key.as_str()),
+            files: Arc::new(BTreeSet::from_iter(files.iter().cloned()).into()),
+            known: BTreeMap::new(),
+            upload: None,
+            _scratch: scratch,
+        }
+    }
+
+    fn path_of(&self, file: &FileName) -> PathBuf {
+        self.path.join(file.as_str())
+    }
+
+    /// Creates the folder, and those inside it in which databases belong.
+    pub async fn create(&self) -> Result<()> {
+        let paths = Vec::from_iter(self.files.lock().iter().map(|file| self.path_of(file)));
+        with_disk("create", &self.path, move |_| {
+            paths
+                .iter()
+                .filter_map(|path| path.parent())
+                .try_for_each(fs::create_dir_all)
+        })
+        .await
+    }
+
+    pub fn stamp_reader(&self) -> ReadStamp {
+        let folder = self.path.clone();
+        let files = Arc::clone(&self.files);
+        Arc::new(move || read_stamp(&folder, &files.lock()))
+    }
+
+    /// Returns the function that logs the files which will be lost, because they are no databases of `--sqlite`.
+    pub fn stray_search(&self) -> impl Fn() + Send + Sync + use<> {
+        let workshop = Arc::clone(&self.workshop);
+        let key = self.key.clone();
+        let path = self.path.clone();
+        let files = self.files.lock().clone();
+        move || workshop.advice.warn_of_strays(&key, &path, &files)
+    }
+
+    /// Takes note of the databases that the service has created.
+    ///
+    /// Fails if one has gone. A cleaner of `/tmp` or a lost disk looks just like that, and must not empty the store.
+    fn find_databases(&mut self) -> Result<()> {
+        let files = self.files.lock().clone();
+        for file in files {
+            let path = self.path_of(&file);
+            let found = fs::metadata(&path).ok().map(|found| found.ino());
+            if let Some(known) = self.known.get(&file) {
+                if known.metadata().ok().map(|known| known.ino()) != found {
+                    let detail = format!("{file} was deleted or replaced while the key's process ran");
+                    let hint =
+                        "let the service change the file only through SQLite, and keep cleaners away from --state-dir";
+                    return Err(Error::invalid(detail, hint));
+                }
+            } else if found.is_some() {
+                let opened = File::open(&path).map_err(|error| on_disk("open", &path, &error))?;
+                self.known.insert(file, opened);
+            }
+        }
+        Ok(())
+    }
+
+    /// Uploads the commits of all databases of a copy. At the first sync that is all their pages.
+    async fn sync(&self, upload: &mut Upload, is_first: bool) -> Result<Pieces> {
+        let daemon = &upload.daemon;
+        let syncs = upload.wals.iter_mut().map(|(file, wal)| async move {
+            let path = self.path_of(file);
+            let before = WalIndex::read(&path);
+            let wal_bytes = before.as_ref().map_or(0, WalIndex::bytes);
+            let bytes = wal_bytes.abs_diff(wal.synced) + if is_first { size_of_file(&path) } else { 0 };
+            let pieces = daemon.sync(&path, bytes).await.map_err(|why| explain(file, &why))?;
+
+            // Litestream cannot keep a fully checkpointed WAL from being overwritten while it reads the pages there.
+            if is_first
+                && before
+                    .zip(WalIndex::read(&path))
+                    .is_some_and(|(before, after)| !after.continues(&before))
+            {
+                return Ok((file.clone(), None));
+            }
+            wal.first = if is_first { wal_bytes } else { wal.first.min(wal_bytes) };
+            wal.synced = wal_bytes;
+            Result::Ok((file.clone(), Some(pieces)))
+        });
+        let synced = try_join_all(syncs).await?;
+        Ok(synced
+            .into_iter()
+            .filter_map(|(file, pieces)| Some((file, pieces?)))
+            .collect())
+    }
+
+    fn is_full(&self, upload: &Upload, pieces: &Pieces) -> bool {
+        let bytes: u64 = upload.wals.keys().map(|file| size_of_file(&self.path_of(file))).sum();
+        let wal_growth: u64 = upload.wals.values().map(|wal| wal.synced - wal.first).sum();
+        let pieces_max = (PIECES_MIN + bytes / BYTES_FOR_EACH_FURTHER_PIECE).min(PIECES_MAX);
+        pieces.values().sum::<u64>() >= pieces_max || wal_growth >= bytes.max(WAL_GROWTH_MIN)
+    }
+}
+
+impl Disk for Folder {
+    async fn restore(&mut self, file: FileName, origin: Origin) -> Result<()> {
+        let path = self.path_of(&file);
+        if self.files.lock().insert(file) {
+            self.create().await?;
+        }
+        self.workshop.fetch(origin, &path).await?;
+        self.find_databases()
+    }
+
+    fn has_databases(&self) -> bool {
+        !self.known.is_empty() || self.files.lock().iter().any(|file| self.path_of(file).exists())
+    }
+
+    async fn upload_whole(&mut self, folder: &object_store::path::Path) -> Result<Option<Pieces>> {
+        self.upload = None;
+        self.find_databases()?;
+
+        let mut databases = Vec::new();
+        for file in self.known.keys() {
+            let path = self.path_of(file);
+            self.workshop.advice.warn_of_journal_mode(&self.key, file, &path);
+            databases.push((
+                path,
+                self.workshop.store.address.replica(&layout::replica(folder, file)),
+            ));
+        }
+        let mut upload = Upload {
+            daemon: self
+                .workshop
+                .litestream
+                .replicate(databases, self.workshop.home.scratch())
+                .await?,
+            wals: self
+                .known
+                .keys()
+                .map(|file| (file.clone(), WalSizes::default()))
+                .collect(),
+        };
+
+        let pieces = self.sync(&mut upload, true).await?;
+        if pieces.len() < upload.wals.len() {
+            return Ok(None);
+        }
+        self.upload = Some(upload);
+        Ok(Some(pieces))
+    }
+
+    async fn upload_changes(&mut self) -> Result<Option<Pieces>> {
+        self.find_databases()?;
+        let Some(mut upload) = self
+            .upload
+            .take()
+            .filter(|upload| upload.wals.len() == self.known.len())
+        else {
+            return Ok(None);
+        };
+
+        let pieces = self.sync(&mut upload, false).await?;
+        if !self.is_full(&upload, &pieces) {
+            self.upload = Some(upload);
+        }
+        Ok(Some(pieces))
+    }
+}
+
+fn read_stamp(folder: &Path, files: &BTreeSet<FileName>) -> Option<Stamp> {
+    let mut stamp = Stamp::new();
+    for file in files {
+        let path = folder.join(file.as_str());
+        match fs::metadata(&path) {
+            Ok(found) => {
+                stamp.extend(found.ino().to_be_bytes());
+                stamp.extend(WalIndex::read(&path)?.0);
+            }
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => stamp.push(0),
+            Err(_) => return None,
+        }
+    }
+    Some(stamp)
+}
+
+fn size_of_file(path: &Path) -> u64 {
+    fs::metadata(path).map_or(0, |found| found.len())
+}
+
+fn explain(file: &FileName, why: &str) -> Error {
+    let hint = if why.contains("locked") || why.contains("enable wal") {
+        "let the service use `PRAGMA journal_mode = WAL`, and no exclusive locking mode"
+    } else {
+        ""
+    };
+    unavailable(format!("cannot upload {file}: {why}"), hint)
+}
