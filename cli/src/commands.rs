@@ -10,6 +10,7 @@ mod clusters;
 mod completions;
 mod config;
 mod context;
+mod databases;
 mod debug;
 mod diff;
 mod export;
@@ -126,6 +127,9 @@ pub enum Command {
     Agent(Box<agent::AgentOptions>),
     /// Route requests to the agents that own their keys
     Proxy(Box<agent::ProxyOptions>),
+    /// List, get and put the databases that follow their keys
+    #[command(subcommand, visible_alias = "database")]
+    Databases(databases::Verb),
     /// Run one command for an agent
     #[command(hide = true)]
     Keeper {
@@ -208,6 +212,7 @@ pub async fn run(app: &mut App<'_>, command: Command, tree: fn() -> clap::Comman
         Command::Login(args) => login::run(app, args).await,
         Command::Logout => logout::run(app).await,
         Command::Auth(verb) => auth::run(app, verb).await,
+        Command::Databases(verb) => databases::run(app, verb).await,
         Command::Debug(verb) => debug::run(app, verb).await,
         Command::Support(verb) => support::run(app, verb).await,
         Command::Agent(_) | Command::Proxy(_) | Command::Keeper { .. } => Ok(()),

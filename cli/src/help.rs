@@ -6,7 +6,7 @@ use clap::Command;
 
 /// Each heading, with the names of its commands.
 pub const COMMAND_GROUPS: [(&str, &[&str]); 7] = [
-    ("Run a service", &["agent", "proxy", "sentinel"]),
+    ("Run a service", &["agent", "proxy", "databases", "sentinel"]),
     (
         "Inspect and troubleshoot",
         &[

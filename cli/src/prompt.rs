@@ -7,6 +7,16 @@ use crate::{app::App, failure::Failure};
 /// Asks `question` unless `yes` is set. Without a terminal it fails and suggests `--yes`, because consent is never
 /// implied.
 pub async fn confirm(app: &mut App<'_>, yes: bool, question: &str) -> Result<(), Failure> {
+    let hint = "add --yes to confirm, or --dry-run to see what would happen";
+    confirm_or_hint(app, yes, question, hint).await
+}
+
+/// Does what [`confirm`] does, for a command that has no `--dry-run`.
+pub async fn confirm_without_preview(app: &mut App<'_>, yes: bool, question: &str) -> Result<(), Failure> {
+    confirm_or_hint(app, yes, question, "add --yes to confirm").await
+}
+
+async fn confirm_or_hint(app: &mut App<'_>, yes: bool, question: &str, hint: &str) -> Result<(), Failure> {
     if yes {
         return Ok(());
     }
@@ -14,7 +24,7 @@ pub async fn confirm(app: &mut App<'_>, yes: bool, question: &str) -> Result<(),
         return Err(Failure::new(
             "confirmation_required",
             format!("{question} This needs confirmation, but there is no terminal"),
-            "add --yes to confirm, or --dry-run to see what would happen",
+            hint,
         ));
     }
     match ask(app, question).await? {

@@ -1,0 +1,39 @@
+//! `mesh databases release`
+
+use agent_databases::{Store, operator};
+use serde::Serialize;
+
+use super::{StoreArgs, show};
+use crate::{app::App, failure::Failure, output::sanitize, prompt};
+
+/// Arguments of `mesh databases release`.
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    #[command(flatten)]
+    store: StoreArgs,
+    /// Do not ask
+    #[arg(long, short)]
+    yes: bool,
+}
+
+#[derive(Serialize)]
+struct Document {
+    /// The namespace that has used the store.
+    released: Option<String>,
+}
+
+pub async fn run(app: &mut App<'_>, args: &Args) -> Result<(), Failure> {
+    let store = Store::open(&args.store.store)?;
+    let released = operator::user(&store).await?;
+    if let Some(namespace) = &released {
+        let question = format!(
+            "Release the store from the namespace {}? If one of its agents still runs, writes can get lost.",
+            sanitize(namespace)
+        );
+        prompt::confirm_without_preview(app, args.yes, &question).await?;
+        operator::release(&store).await?;
+    }
+
+    let text = "the store has no user now: the namespace of the next agent that starts becomes its user\n";
+    show(app, &Document { released }, "", text)
+}
