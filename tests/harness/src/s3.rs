@@ -1,0 +1,173 @@
+//! A real S3 server for one test: SeaweedFS, with one bucket and one identity.
+
+use std::fs::{self, File};
+use std::io::{self, Read as _, Write as _};
+use std::net::TcpStream;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use tempfile::TempDir;
+
+use crate::error::Doing;
+use crate::{Error, Network, Running, SOON, free_addresses, wait_until};
+
+const PROGRAM: &str = "weed";
+const BUCKET: &str = "sites";
+const ACCESS_KEY: &str = "AKIDOFTHETESTS";
+const SECRET_KEY: &str = "secret-of-the-tests";
+
+/// Time limit for the server to accept its first object.
+const START_TIMEOUT: Duration = Duration::from_secs(120);
+
+const FLAGS: [&str; 11] = [
+    "server",
+    "-dir=.",
+    "-s3",
+    "-s3.config=s3.json",
+    "-master.peers=none",
+    "-master.telemetry=false",
+    "-master.volumeSizeLimitMB=256",
+    "-volume.max=50",
+    "-s3.port.iceberg=0",
+    "-filer.localSocket=filer.sock",
+    "-s3.localSocket=s3.sock",
+];
+
+/// A running server. Dropping it kills the process, and deletes its data.
+#[derive(Debug)]
+pub struct S3Server {
+    // The process must end before its folder is deleted, so it comes first.
+    running: Running,
+    folder: TempDir,
+    address: String,
+    /// The `host:port` of the part of SeaweedFS that serves the objects as files, and needs no signature.
+    filer: String,
+}
+
+impl S3Server {
+    /// The environment that a client needs. The last variable keeps it from asking a cloud's metadata service.
+    pub const CREDENTIALS: [(&str, &str); 3] = [
+        ("AWS_ACCESS_KEY_ID", ACCESS_KEY),
+        ("AWS_SECRET_ACCESS_KEY", SECRET_KEY),
+        ("AWS_EC2_METADATA_DISABLED", "true"),
+    ];
+
+    /// Starts `weed` from `PATH` on free ports of `127.0.0.1`, and waits until its bucket accepts objects.
+    ///
+    /// # Errors
+    /// The program is missing, or does not become ready.
+    pub fn start() -> Result<Self, Error> {
+        Self::start_on("127.0.0.1", Command::new(PROGRAM))
+    }
+
+    /// Starts the server in a slot of a network. The test and all other slots reach it, until a partition cuts them off.
+    ///
+    /// # Errors
+    /// The program is missing, or does not become ready.
+    pub fn start_in(network: &Network, slot: u64) -> Result<Self, Error> {
+        let address = network.api(slot);
+        let ip = address.split(':').next().unwrap_or_default();
+        Self::start_on(ip, Network::command(slot, Path::new(PROGRAM)))
+    }
+
+    fn start_on(ip: &str, mut command: Command) -> Result<Self, Error> {
+        let folder = tempfile::Builder::new().prefix("meshkit-s3-").tempdir();
+        let folder = folder.doing("cannot create the S3 server's folder")?;
+        let identity = json!({
+            "name": "tests",
+            "credentials": [{"accessKey": ACCESS_KEY, "secretKey": SECRET_KEY}],
+            "actions": ["Admin", "Read", "Write", "List"],
+        });
+        let config = json!({"identities": [identity]}).to_string();
+        fs::write(folder.path().join("s3.json"), config).doing("cannot write s3.json")?;
+
+        command
+            .args(FLAGS)
+            .args([format!("-ip={ip}"), format!("-ip.bind={ip}")]);
+        add_ports(&mut command, "master")?;
+        add_ports(&mut command, "volume")?;
+        let filer = format!("{ip}:{}", add_ports(&mut command, "filer")?);
+        let address = format!("{ip}:{}", add_ports(&mut command, "s3")?);
+
+        let log = File::create(folder.path().join("log")).doing("cannot create the S3 server's log")?;
+        command.stdout(log.try_clone().doing("cannot share the S3 server's log")?);
+        command.stderr(log).stdin(Stdio::null()).current_dir(folder.path());
+        let running = Running::start_needed("the S3 server", command)
+            .doing("cannot run SeaweedFS; get it with `PATH=$(scripts/tool.sh seaweedfs):$PATH`")?;
+
+        let is_ready = || create_bucket(&filer) && TcpStream::connect(&address).is_ok();
+        wait_until(START_TIMEOUT, "the S3 server", is_ready)?;
+        Ok(Self {
+            running,
+            folder,
+            address,
+            filer,
+        })
+    }
+
+    /// Returns the `host:port` of the S3 API.
+    pub fn address(&self) -> &str {
+        &self.address
+    }
+
+    /// Returns the URL of a prefix in the bucket, for `--store` and for Litestream.
+    pub fn url(&self, prefix: &str) -> String {
+        format!("s3://{BUCKET}/{prefix}?endpoint=http://{}", self.address)
+    }
+
+    /// Returns the names of the objects and folders in one folder of the bucket. A missing folder has none.
+    ///
+    /// # Errors
+    /// The server does not respond.
+    pub fn list(&self, folder: &str) -> Result<Vec<String>, Error> {
+        let request =
+            format!("GET /buckets/{BUCKET}/{folder}/?limit=10000 HTTP/1.0\r\nAccept: application/json\r\n\r\n");
+        let response = exchange(&self.filer, &request).doing(format!("cannot list {folder} in the S3 server"))?;
+        let body = response.split_once("\r\n\r\n").unwrap_or_default().1;
+        let listing: Value = serde_json::from_str(body).unwrap_or_default();
+
+        let entries = listing["Entries"].as_array().into_iter().flatten();
+        let names = entries.filter_map(|entry| entry["FullPath"].as_str()?.rsplit('/').next());
+        Ok(names.map(str::to_owned).collect())
+    }
+
+    /// Returns the server's process id.
+    pub fn pid(&self) -> u32 {
+        self.running.pid()
+    }
+
+    /// Returns the path of the server's log.
+    pub fn log(&self) -> PathBuf {
+        self.folder.path().join("log")
+    }
+}
+
+/// Gives one part of the server free ports for HTTP and gRPC. Returns the port for HTTP.
+fn add_ports(command: &mut Command, part: &str) -> Result<String, Error> {
+    let [http, grpc] = free_addresses()?.map(|address| address.rsplit(':').next().unwrap_or_default().to_owned());
+    command.args([format!("-{part}.port={http}"), format!("-{part}.port.grpc={grpc}")]);
+    Ok(http)
+}
+
+/// Writes an object through the filer, which creates the bucket. Returns true if the object is stored.
+fn create_bucket(filer: &str) -> bool {
+    // The filer would keep a smaller object by itself, which does not show that a volume is ready.
+    let body = "x".repeat(4_096);
+    let length = body.len();
+    let request = format!("PUT /buckets/{BUCKET}/.started HTTP/1.0\r\nContent-Length: {length}\r\n\r\n{body}");
+
+    let response = exchange(filer, &request).unwrap_or_default();
+    response.split(' ').nth(1).is_some_and(|status| status.starts_with('2'))
+}
+
+fn exchange(address: &str, request: &str) -> io::Result<String> {
+    let mut stream = TcpStream::connect(address)?;
+    stream.set_read_timeout(Some(SOON))?;
+    stream.write_all(request.as_bytes())?;
+
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    Ok(response)
+}
