@@ -49,7 +49,7 @@ count_benchmark() {
 
 step_benchmarks() {
     local benchmark arguments
-    needs etcd nginx sdk console chromium
+    needs etcd litestream nginx seaweedfs sdk console chromium
     check_all_are_listed
 
     count_benchmark ends_with_table "$PROGRAMS/meshkit-bench" "${WAITING_BENCHMARK[@]}" &>"$log/$step.waiting" &

@@ -88,6 +88,14 @@ impl Connection {
         self.ask(path, 0)?;
         self.read_response()
     }
+
+    /// Sends a POST without a body.
+    pub fn post(&mut self, path: &str) -> io::Result<String> {
+        self.write(&format!(
+            "POST {path} HTTP/1.1\r\nHost: bench\r\nContent-Length: 0\r\n\r\n"
+        ))?;
+        self.read_response()
+    }
 }
 
 /// Sends one request on a new connection.

@@ -2,6 +2,7 @@
 
 pub(crate) mod changes;
 mod cpu;
+mod databases;
 mod grpc;
 pub(crate) mod http;
 mod memory;
@@ -14,6 +15,7 @@ use std::{
     fs::{self, File},
     net::TcpListener,
     path::{Path, PathBuf},
+    process::Command,
     time::Duration,
 };
 
@@ -45,6 +47,14 @@ enum Part {
     Kills,
     /// Starts, memory and CPU time with a process for each key.
     PerKey,
+    /// Writes, reads, wakes and crashes of a key whose database follows it. Needs litestream, weed and python3 on PATH.
+    Databases,
+}
+
+impl Part {
+    fn needs_nginx(self) -> bool {
+        matches!(self, Self::Http | Self::Grpc | Self::Websocket | Self::Sockets)
+    }
 }
 
 /// The measurements and their sizes.
@@ -53,7 +63,7 @@ pub struct Options {
     /// The parts to run [default: all].
     #[arg(long, value_delimiter = ',')]
     parts: Vec<Part>,
-    /// Measurements of each CPU time, of 1 s each. The agent and nginx take turns, and the median ratio counts.
+    /// Measurements of each CPU time, rate and wake. The agent and the other side take turns, and the median counts.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u16).range(1..=100))]
     rounds: u16,
     /// Restarts of an agent under load.
@@ -65,21 +75,29 @@ pub struct Options {
     /// Keys that are awake together, with a process for each key. Twenty times as many then wake once.
     #[arg(long, default_value_t = 1_000, value_parser = clap::value_parser!(u16).range(1..=4_000))]
     keys: u16,
+    /// Sizes of the key's database in the part `databases`, such as 1,10,100. The limits apply only to 1.
+    #[arg(long, value_delimiter = ',', default_value = "1", value_parser = clap::value_parser!(u16).range(1..=1_000))]
+    database_mb: Vec<u16>,
 }
 
 /// Measures on three nodes. The agents and failure detection have their default settings.
 ///
 /// # Errors
-/// nginx is missing, or a mesh or an agent does not start.
+/// A program that a part needs is missing, a mesh or an agent does not start, or an acknowledged write is lost.
 pub fn run(options: &Options, progress: impl Fn(&str)) -> Result<Report> {
     crate::usage::raise_file_limit()?;
     let (mesh, mut report) = (Mesh::start(harness::Options::default())?, Report::default());
     // Each new agent has to get its share before the next one stops.
     mesh.mesh("config set rebalance.ramp=0s --yes".split(' ')).ok()?;
-    report.note("version of nginx", nginx::Nginx::version()?);
-    let service = |name| Service::create(&mesh, name);
+
     let is_chosen = |part: &&Part| options.parts.is_empty() || options.parts.contains(part);
-    for part in Part::value_variants().iter().filter(is_chosen) {
+    let parts = Vec::from_iter(Part::value_variants().iter().filter(is_chosen));
+    if parts.iter().any(|part| part.needs_nginx()) {
+        report.note("version of nginx", nginx::Nginx::version()?);
+    }
+
+    let service = |name| Service::create(&mesh, name);
+    for part in parts {
         progress(&format!("measuring {part:?}").to_lowercase());
         let report = &mut report;
         match part {
@@ -94,6 +112,7 @@ pub fn run(options: &Options, progress: impl Fn(&str)) -> Result<Report> {
             Part::Restarts => changes::restart(&service("restarts")?, options.restarts, report)?,
             Part::Kills => changes::kill(&service("kills")?, options.kills, report)?,
             Part::PerKey => per_key::measure(&mesh, options, report)?,
+            Part::Databases => databases::measure(&mesh, options, report)?,
         }
     }
     Ok(report)
@@ -164,18 +183,27 @@ impl Service {
 
     /// Runs `mesh` with a subcommand and its flags, until it is ready. An agent's service listens on `service_port`.
     fn start(&self, flags: &str, service_port: Option<&str>) -> Result<Agent> {
+        let program = std::env::current_exe()?;
+        self.start_with(flags, |command| {
+            if let Some(port) = service_port {
+                command.arg("--").arg(program);
+                command.args(["agent-service", port]).arg(&self.folder);
+            }
+        })
+    }
+
+    /// Runs `mesh` with a subcommand and its flags, until it is ready. `complete` may add a service and variables.
+    fn start_with(&self, flags: &str, complete: impl FnOnce(&mut Command)) -> Result<Agent> {
         let (port, admin) = (free_port()?, free_port()?);
         let mut command = self.programs.command("mesh");
         command
             .args(format!("{flags} --key path:2 --listen 127.0.0.1:{port} --admin 127.0.0.1:{admin}").split(' '))
             .env("MESH_CONTEXT", &self.context)
             .env("MESH_TOKEN", &self.token)
-            .env("MESH_RUN_DIR", self.folder.join("run"))
+            .env("MESH_RUN_DIR", self.run_folder())
             .stderr(File::create(self.folder.join(format!("{port}.log")))?);
-        if let Some(port) = service_port {
-            command.arg("--").arg(std::env::current_exe()?);
-            command.args(["agent-service", port]).arg(&self.folder);
-        }
+        complete(&mut command);
+
         let process = Running::start(command)?;
         wait_until(PATIENCE, "a ready agent", || http::get(admin, "/readyz").is_ok())?;
         Ok(Agent {
@@ -184,6 +212,11 @@ impl Service {
             admin,
             upstream: 0,
         })
+    }
+
+    /// Returns the folder of the agents' exit proofs and local databases.
+    fn run_folder(&self) -> PathBuf {
+        self.folder.join("run")
     }
 }
 

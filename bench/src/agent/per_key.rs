@@ -68,7 +68,7 @@ fn wake(agent: &Agent, keys: Range<usize>) -> io::Result<()> {
     })
 }
 
-fn awake_keys(agent: &Agent) -> Option<usize> {
+pub(super) fn awake_keys(agent: &Agent) -> Option<usize> {
     gauge(&get(agent.admin, "/metrics").ok()?, "awake_keys")
 }
 
