@@ -1,10 +1,10 @@
 //! The URL of a store, and the way in which this process and Litestream reach it.
 
-use std::{collections::BTreeMap, env, path::PathBuf, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, env, fs, path::PathBuf, sync::Arc, time::Duration};
 
 use api_client::{Error, Result};
 use object_store::{
-    BackoffConfig, ClientConfigKey, ObjectStore, RetryConfig,
+    BackoffConfig, Certificate, ClientOptions, ObjectStore, RetryConfig,
     aws::{AmazonS3Builder, AmazonS3ConfigKey},
     local::LocalFileSystem,
     path::Path,
@@ -19,6 +19,13 @@ const EXAMPLES: &str =
     "write s3://BUCKET/PREFIX, s3://BUCKET/PREFIX?endpoint=https://HOST&region=NAME, or file:///FOLDER";
 /// A call is repeated for this long, so that it fails with its cause before a deadline ends it.
 const RETRY_FOR: Duration = Duration::from_millis(2_500);
+
+/// The variable that names a file with the authorities of a store's certificate.
+pub(crate) const AUTHORITIES: &str = "AWS_CA_BUNDLE";
+
+pub(crate) fn authorities_file() -> Option<PathBuf> {
+    std::path::absolute(env::var_os(AUTHORITIES)?).ok()
+}
 
 /// Returns true if a variable of the environment may give access to the store. The service must not get it.
 #[must_use]
@@ -146,14 +153,32 @@ impl Bucket {
             .with_bucket_name(&self.name)
             .with_region(&self.region)
             .with_retry(retries)
-            // Each call has a deadline that suits its size.
-            .with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), "1day");
+            .with_client_options(client_options()?);
         if let Some(endpoint) = &self.endpoint {
-            builder = builder
-                .with_config(AmazonS3ConfigKey::S3Endpoint, endpoint)
-                .with_allow_http(true);
+            builder = builder.with_config(AmazonS3ConfigKey::S3Endpoint, endpoint);
         }
         Ok(Arc::new(PrefixStore::new(builder.build()?, self.prefix.clone())))
+    }
+}
+
+fn client_options() -> object_store::Result<ClientOptions> {
+    // Only an endpoint that says so is called without TLS. Each call has a deadline that suits its size.
+    let options = ClientOptions::new().with_allow_http(true).with_timeout_disabled();
+    let Some(path) = authorities_file() else {
+        return Ok(options);
+    };
+
+    let bundle = fs::read(&path).map_err(|error| refusal(format!("cannot read {AUTHORITIES}: {error}")))?;
+    let authorities = Certificate::from_pem_bundle(&bundle)?;
+    Ok(authorities
+        .into_iter()
+        .fold(options, ClientOptions::with_root_certificate))
+}
+
+fn refusal(why: String) -> object_store::Error {
+    object_store::Error::Generic {
+        store: "S3",
+        source: why.into(),
     }
 }
 
@@ -182,10 +207,9 @@ fn with_profile(
     if may_ask_machine || sources.into_iter().any(|key| has(&builder, key)) {
         return Ok(builder);
     }
-    Err(object_store::Error::Generic {
-        store: "S3",
-        source: "no credentials were found in AWS_ACCESS_KEY_ID or in AWS's profile".into(),
-    })
+    Err(refusal(
+        "no credentials were found in AWS_ACCESS_KEY_ID or in AWS's profile".to_owned(),
+    ))
 }
 
 fn decode(text: &str) -> String {

@@ -74,14 +74,16 @@ pub(crate) struct Folder {
 /// The Litestream of the present copy.
 struct Upload {
     daemon: Daemon,
-    /// The databases of this copy, each with its WAL at the beginning and at the last sync.
-    wals: BTreeMap<FileName, WalSizes>,
+    databases: BTreeMap<FileName, Sizes>,
 }
 
-#[derive(Default)]
-struct WalSizes {
-    first: u64,
-    synced: u64,
+/// The sizes of one database during a copy, in bytes.
+struct Sizes {
+    /// 0 once the first piece is uploaded.
+    first_piece: u64,
+    smallest_wal: u64,
+    /// The WAL at the last sync.
+    synced_wal: u64,
 }
 
 impl Folder {
@@ -152,38 +154,46 @@ impl Folder {
         Ok(())
     }
 
-    /// Uploads the commits of all databases of a copy. At the first sync that is all their pages.
-    async fn sync(&self, upload: &mut Upload, is_first: bool) -> Result<Pieces> {
+    /// Lets a new Litestream read a whole database. Returns the size of its WAL, or `None` if a write has spoiled the reading.
+    async fn open(&self, daemon: &Daemon, file: &FileName) -> Result<Option<u64>> {
+        let path = self.path_of(file);
+        let before = WalIndex::read(&path);
+        let bytes = size_of_file(&path) + before.as_ref().map_or(0, WalIndex::bytes);
+        daemon.open(&path, bytes).await.map_err(|why| explain(file, &why))?;
+
+        // Its lock cannot keep a fully checkpointed WAL from being overwritten while it reads the pages there.
+        let after = WalIndex::read(&path);
+        let is_spoiled = before.is_some_and(|before| !after.as_ref().is_some_and(|after| after.continues(&before)));
+        Ok((!is_spoiled).then(|| after.as_ref().map_or(0, WalIndex::bytes)))
+    }
+
+    /// Uploads all that the databases of a copy have beyond its pieces.
+    async fn sync(&self, upload: &mut Upload) -> Result<Pieces> {
         let daemon = &upload.daemon;
-        let syncs = upload.wals.iter_mut().map(|(file, wal)| async move {
+        let syncs = upload.databases.iter_mut().map(|(file, sizes)| async move {
             let path = self.path_of(file);
-            let before = WalIndex::read(&path);
-            let wal_bytes = before.as_ref().map_or(0, WalIndex::bytes);
-            let bytes = wal_bytes.abs_diff(wal.synced) + if is_first { size_of_file(&path) } else { 0 };
+            let wal = WalIndex::read(&path).as_ref().map_or(0, WalIndex::bytes);
+            let bytes = std::mem::take(&mut sizes.first_piece) + wal.abs_diff(sizes.synced_wal);
             let pieces = daemon.sync(&path, bytes).await.map_err(|why| explain(file, &why))?;
 
-            // Litestream cannot keep a fully checkpointed WAL from being overwritten while it reads the pages there.
-            if is_first
-                && before
-                    .zip(WalIndex::read(&path))
-                    .is_some_and(|(before, after)| !after.continues(&before))
-            {
-                return Ok((file.clone(), None));
-            }
-            wal.first = if is_first { wal_bytes } else { wal.first.min(wal_bytes) };
-            wal.synced = wal_bytes;
-            Result::Ok((file.clone(), Some(pieces)))
+            sizes.smallest_wal = sizes.smallest_wal.min(wal);
+            sizes.synced_wal = wal;
+            Result::Ok((file.clone(), pieces))
         });
-        let synced = try_join_all(syncs).await?;
-        Ok(synced
-            .into_iter()
-            .filter_map(|(file, pieces)| Some((file, pieces?)))
-            .collect())
+        Ok(Pieces::from_iter(try_join_all(syncs).await?))
     }
 
     fn is_full(&self, upload: &Upload, pieces: &Pieces) -> bool {
-        let bytes: u64 = upload.wals.keys().map(|file| size_of_file(&self.path_of(file))).sum();
-        let wal_growth: u64 = upload.wals.values().map(|wal| wal.synced - wal.first).sum();
+        let bytes: u64 = upload
+            .databases
+            .keys()
+            .map(|file| size_of_file(&self.path_of(file)))
+            .sum();
+        let wal_growth: u64 = upload
+            .databases
+            .values()
+            .map(|sizes| sizes.synced_wal - sizes.smallest_wal)
+            .sum();
         let pieces_max = (PIECES_MIN + bytes / BYTES_FOR_EACH_FURTHER_PIECE).min(PIECES_MAX);
         pieces.values().sum::<u64>() >= pieces_max || wal_growth >= bytes.max(WAL_GROWTH_MIN)
     }
@@ -207,32 +217,34 @@ impl Disk for Folder {
         self.upload = None;
         self.find_databases()?;
 
-        let mut databases = Vec::new();
+        let mut replicas = Vec::new();
         for file in self.known.keys() {
             let path = self.path_of(file);
             self.workshop.advice.warn_of_journal_mode(&self.key, file, &path);
-            databases.push((
+            replicas.push((
                 path,
                 self.workshop.store.address.replica(&layout::replica(folder, file)),
             ));
         }
+        let scratch = self.workshop.home.scratch();
         let mut upload = Upload {
-            daemon: self
-                .workshop
-                .litestream
-                .replicate(databases, self.workshop.home.scratch())
-                .await?,
-            wals: self
-                .known
-                .keys()
-                .map(|file| (file.clone(), WalSizes::default()))
-                .collect(),
+            daemon: self.workshop.litestream.replicate(replicas, scratch).await?,
+            databases: BTreeMap::new(),
         };
 
-        let pieces = self.sync(&mut upload, true).await?;
-        if pieces.len() < upload.wals.len() {
-            return Ok(None);
+        for file in self.known.keys() {
+            let Some(wal) = self.open(&upload.daemon, file).await? else {
+                return Ok(None);
+            };
+            let sizes = Sizes {
+                first_piece: size_of_file(&self.path_of(file)) + wal,
+                smallest_wal: wal,
+                synced_wal: wal,
+            };
+            upload.databases.insert(file.clone(), sizes);
         }
+
+        let pieces = self.sync(&mut upload).await?;
         self.upload = Some(upload);
         Ok(Some(pieces))
     }
@@ -242,12 +254,12 @@ impl Disk for Folder {
         let Some(mut upload) = self
             .upload
             .take()
-            .filter(|upload| upload.wals.len() == self.known.len())
+            .filter(|upload| upload.databases.len() == self.known.len())
         else {
             return Ok(None);
         };
 
-        let pieces = self.sync(&mut upload, false).await?;
+        let pieces = self.sync(&mut upload).await?;
         if !self.is_full(&upload, &pieces) {
             self.upload = Some(upload);
         }

@@ -84,6 +84,11 @@ impl Listing {
             origins.insert(put.file.clone(), Origin::Put(put.object.clone()));
         }
 
+        // The marker may be what is damaged, and the puts leave nothing that it could tell.
+        if !puts.is_empty() && self.files().all(|file| origins.contains_key(file)) {
+            return Ok(origins);
+        }
+
         let Some((_, source)) = self.source() else {
             // A key's first run marks an empty copy before it uploads anything.
             if let Some(file) = self.files().find(|file| !origins.contains_key(file)) {

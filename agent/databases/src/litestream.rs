@@ -28,6 +28,7 @@ use tokio::{
 };
 
 use crate::{
+    address::{AUTHORITIES, authorities_file},
     errors::{damaged, on_disk, unavailable, with_disk},
     home::Scratch,
     layout,
@@ -88,7 +89,7 @@ impl Litestream {
 
         let mut command = vec![self.path.clone()];
         command.extend(arguments.iter().map(|word| (*word).to_owned()));
-        let started = self.programs.start(&command, scratch.path());
+        let started = self.programs.start(&command, &trust_variables(), scratch.path());
         started.map_err(|error| unavailable(format!("cannot start Litestream: {error}"), ""))
     }
 
@@ -179,8 +180,15 @@ pub(crate) struct Daemon {
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum SyncResponse {
-    Synced { txid: u64, replicated_txid: u64 },
+    Synced(Position),
     Failed { error: String },
+}
+
+/// The number of a database's pieces on the local disk, and in the store.
+#[derive(Deserialize)]
+struct Position {
+    txid: u64,
+    replicated_txid: u64,
 }
 
 impl Daemon {
@@ -204,13 +212,30 @@ impl Daemon {
         Err(unavailable(format!("Litestream has failed to start: {why}"), ""))
     }
 
-    /// Uploads a database's commits, which may have this size. Returns the number of its stored pieces.
+    /// Makes Litestream take its read lock on a database of this size, and write the first piece to the local disk.
+    ///
+    /// That lock ends with the deadline of the request that takes it. Only a sync that does not wait has none.
+    pub async fn open(&self, database: &Path, bytes: u64) -> std::result::Result<(), String> {
+        let request = json!({"path": database.to_string_lossy()});
+        self.call(&request, bytes).await.map(drop)
+    }
+
+    /// Uploads an open database's commits, which may have this size. Returns the number of its stored pieces.
     pub async fn sync(&self, database: &Path, bytes: u64) -> std::result::Result<u64, String> {
+        // The caller's deadline counts. Litestream's own would be 30 s, which a large database can exceed.
+        let request = json!({"path": database.to_string_lossy(), "wait": true, "timeout": 86_400});
+        let Position { txid, replicated_txid } = self.call(&request, bytes).await?;
+        if txid == 0 || replicated_txid < txid {
+            return Err("Litestream has not uploaded all commits".to_owned());
+        }
+        Ok(txid)
+    }
+
+    async fn call(&self, request: &Value, bytes: u64) -> std::result::Result<Position, String> {
         let limit = time_for(bytes);
-        let response = timeout(limit, self.request_sync(database)).await;
+        let response = timeout(limit, self.request_sync(request)).await;
         match response.map_err(|_| format!("the upload has not ended within {limit:?}"))? {
-            Ok(SyncResponse::Synced { txid, replicated_txid }) if (1..=replicated_txid).contains(&txid) => Ok(txid),
-            Ok(SyncResponse::Synced { .. }) => Err("Litestream has not uploaded all commits".to_owned()),
+            Ok(SyncResponse::Synced(position)) => Ok(position),
             Ok(SyncResponse::Failed { error }) => Err(error),
             Err(error) => Err(format!("Litestream has ended: {error}")),
         }
@@ -218,10 +243,8 @@ impl Daemon {
 
     async fn request_sync(
         &self,
-        database: &Path,
+        body: &Value,
     ) -> std::result::Result<SyncResponse, Box<dyn std::error::Error + Send + Sync>> {
-        // The caller's deadline counts. Litestream's own would be 30 s, which a large database can exceed.
-        let body = json!({"path": database.to_string_lossy(), "wait": true, "timeout": 86_400});
         let request = Request::post("/sync").header(HOST, "litestream");
         let request = request.body(Full::new(Bytes::from(body.to_string())))?;
 
@@ -231,6 +254,17 @@ impl Daemon {
         let (body, _) = tokio::join!(exchange, connection);
         Ok(serde_json::from_slice(&body?.to_bytes())?)
     }
+}
+
+/// Litestream 0.5.10 fails every call to S3 while `AWS_CA_BUNDLE` is set. Go's own variable has the wanted effect.
+fn trust_variables() -> Vec<(String, String)> {
+    let Some(path) = authorities_file() else {
+        return Vec::new();
+    };
+    vec![
+        (AUTHORITIES.to_owned(), String::new()),
+        ("SSL_CERT_FILE".to_owned(), path.to_string_lossy().into_owned()),
+    ]
 }
 
 /// Returns the line of a program's output that says why it has ended.

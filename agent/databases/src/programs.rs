@@ -10,11 +10,11 @@ pub const OUTPUT_FILE: &str = "output";
 
 /// Starts programs.
 pub trait Programs: Send + Sync {
-    /// Runs a command in a folder, and writes its output to [`OUTPUT_FILE`] there.
+    /// Runs a command in a folder, and writes its output to [`OUTPUT_FILE`] there. `variables` add to this process's.
     ///
     /// # Errors
     /// The process cannot be created.
-    fn start(&self, command: &[String], folder: &Path) -> io::Result<Box<dyn Program>>;
+    fn start(&self, command: &[String], variables: &[(String, String)], folder: &Path) -> io::Result<Box<dyn Program>>;
 }
 
 /// A running program. Dropping this kills it.
@@ -27,11 +27,12 @@ pub trait Program: Send + Sync {
 pub(crate) struct Children;
 
 impl Programs for Children {
-    fn start(&self, command: &[String], folder: &Path) -> io::Result<Box<dyn Program>> {
+    fn start(&self, command: &[String], variables: &[(String, String)], folder: &Path) -> io::Result<Box<dyn Program>> {
         let (program, arguments) = command.split_first().ok_or(io::ErrorKind::NotFound)?;
         let output = File::create(folder.join(OUTPUT_FILE))?;
         let child = Command::new(program)
             .args(arguments)
+            .envs(variables.iter().cloned())
             .current_dir(folder)
             .stdin(Stdio::null())
             .stdout(output.try_clone()?)

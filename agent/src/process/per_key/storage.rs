@@ -166,11 +166,17 @@ pub(super) fn explain(error: &Error) -> String {
 struct Keepers;
 
 impl Programs for Keepers {
-    fn start(&self, command: &[String], folder: &Path) -> io::Result<Box<dyn agent_databases::Program>> {
+    fn start(
+        &self,
+        command: &[String],
+        variables: &[(String, String)],
+        folder: &Path,
+    ) -> io::Result<Box<dyn agent_databases::Program>> {
         let child = Child::new(&Program {
             command: command.to_vec(),
+            variables: variables.to_vec(),
+            hidden_variables: Vec::new(),
             output: Some(folder.join(OUTPUT_FILE)),
-            ..Program::default()
         })?;
         child.run_until(None, None)?;
         Ok(Box::new(child))
