@@ -110,7 +110,7 @@ step_pytest() { pytest_side_by_side api/python; }
 
 # Runs `mesh agent` and `mesh proxy` with real services.
 step_agent() {
-    list_missing typescript isolation mounts released
+    list_missing typescript isolation mounts released litestream seaweedfs
     pytest_side_by_side agent/tests
 }
 
