@@ -4,6 +4,7 @@ import json
 import os
 import shutil
 import sqlite3
+import ssl
 import subprocess
 import sys
 import threading
@@ -43,7 +44,9 @@ def s3_port(tmp_path_factory: pytest.TempPathFactory) -> Iterator[int]:
     identities = [{"name": "tests", "credentials": [keys], "actions": ["Admin", "Read", "Write", "List"]}]
     (folder / "s3.json").write_text(json.dumps({"identities": identities}))
 
-    ports = {f"{part}.port{kind}": free_port() for part in ("master", "volume", "filer", "s3") for kind in ("", ".grpc")}
+    ports = {
+        f"{part}.port{kind}": free_port() for part in ("master", "volume", "filer", "s3") for kind in ("", ".grpc")
+    }
     command = ["weed", "server", "-dir=.", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-s3", "-s3.config=s3.json"]
     command += ["-master.peers=none", "-master.telemetry=false", "-master.volumeSizeLimitMB=256", "-volume.max=50"]
     command += ["-s3.port.iceberg=0", "-filer.localSocket=filer.sock", "-s3.localSocket=s3.sock"]
@@ -83,7 +86,7 @@ def make_database(path: Path, *texts: str) -> Path:
 
 @dataclass
 class Trap:
-    """Holds the first call that matches, before or after it has reached the store."""
+    """Holds the first call whose "METHOD TARGET" matches, before or after it has reached the store."""
 
     matches: Callable[[str], bool]
     is_after_effect: bool
@@ -104,14 +107,14 @@ class Front(ThreadingHTTPServer):
 
     request_queue_size = 128
 
-    def __init__(self, s3_port: int) -> None:
+    def __init__(self, s3_port: int, tls: ssl.SSLContext | None = None) -> None:
         super().__init__(("127.0.0.1", 0), _Relay)
+        if tls:
+            self.socket = tls.wrap_socket(self.socket, server_side=True, do_handshake_on_connect=False)
         self.s3_port = s3_port
         self.fault = ""
         self.faults_fired = 0
         self.traps: list[Trap] = []
-        # Each as "METHOD TARGET".
-        self.calls: list[str] = []
         threading.Thread(target=self.serve_forever, args=(0.02,), daemon=True).start()
 
     def trap(self, matches: Callable[[str], bool], *, is_after_effect: bool = False) -> Trap:
@@ -145,7 +148,6 @@ class _Relay(BaseHTTPRequestHandler):
             self.fail(front.fault)
             return
 
-        front.calls.append(call)
         for trap in front.traps:
             trap.hold(call, is_after_effect=False)
         with closing(HTTPConnection("127.0.0.1", front.s3_port, timeout=PATIENCE)) as store:
@@ -175,7 +177,7 @@ class _Relay(BaseHTTPRequestHandler):
         self.end_headers()
         self.wfile.write(content)
 
-    do_GET = do_PUT = do_POST = do_DELETE = relay  # noqa: N815
+    do_GET = do_PUT = do_POST = do_DELETE = relay
 
 
 class Sites:

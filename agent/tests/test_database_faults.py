@@ -13,7 +13,17 @@ from pathlib import Path
 import pytest
 from agents import HOST, Agent, needs, request
 from devmesh import PATIENCE, wait_for
-from stores import CREDENTIALS, Sites, litestream_of, make_database, notes, process_of, try_write, wait_until_asleep, write
+from stores import (
+    CREDENTIALS,
+    Sites,
+    litestream_of,
+    make_database,
+    notes,
+    process_of,
+    try_write,
+    wait_until_asleep,
+    write,
+)
 
 pytestmark = [needs("litestream"), needs("seaweedfs")]
 

@@ -3,6 +3,7 @@
 import json
 import shutil
 import sqlite3
+import ssl
 import time
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
@@ -11,7 +12,19 @@ from pathlib import Path
 import pytest
 from agents import Service, is_running, needs, request
 from devmesh import PATIENCE, wait_for
-from stores import CREDENTIALS, Sites, litestream_of, make_database, notes, process_of, try_write, wait_until_asleep, write
+from stores import (
+    CREDENTIALS,
+    Front,
+    Sites,
+    litestream_of,
+    make_database,
+    notes,
+    process_of,
+    run_databases,
+    try_write,
+    wait_until_asleep,
+    write,
+)
 
 pytestmark = [needs("litestream"), needs("seaweedfs")]
 
@@ -115,7 +128,7 @@ def test_databases_may_appear_late_and_other_files_are_named(local_sites: Sites)
     wait_until_asleep(agent)
 
     assert [path.name for path in (local_sites.store_folder / "keys").iterdir()] == ["k"]
-    wait_for(lambda: 'name it with --sqlite; otherwise' in agent.log.read_text())
+    wait_for(lambda: "name it with --sqlite; otherwise" in agent.log.read_text())
     assert '"other.db"' in agent.log.read_text()
     assert "logs.db" not in agent.log.read_text()
     assert agent.stop() == 0
@@ -155,6 +168,18 @@ def test_credentials_come_from_a_profile_too(sites: Sites) -> None:
     profile = [f"AWS_SHARED_CREDENTIALS_FILE={path}", "AWS_PROFILE=sites", "AWS_EC2_METADATA_DISABLED=true"]
     sites.service.prefix = ["env", "-u", "AWS_ACCESS_KEY_ID", "-u", "AWS_SECRET_ACCESS_KEY", *profile]
     write(sites.start_owner("a"), "one")
+    assert sites.stored_notes() == ["one"]
+
+
+def test_store_behind_tls_is_trusted_by_its_authority(sites: Sites) -> None:
+    folder = sites.service.mesh.data_dir
+    tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
+    tls.load_cert_chain(folder / "dev-1/node-1/node.crt", folder / "dev-1/node-1/node.key")
+    with closing(Front(sites.s3_port, tls)) as front:
+        url = sites.url_at(front.server_address[1]).replace("http:", "https:")
+        sites.service.prefix.append(f"AWS_CA_BUNDLE={folder / 'ca.crt'}")
+        write(sites.start_owner("a", url=url), "one")
+        assert b"certificate" in run_databases(url, "list").stderr
     assert sites.stored_notes() == ["one"]
 
 

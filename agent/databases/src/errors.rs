@@ -26,7 +26,7 @@ pub(crate) fn damaged(why: impl Display) -> Error {
 }
 
 pub(crate) fn claim_ended() -> Error {
-    unavailable("this agent no longer owns the key", "")
+    unavailable("the key's process has stopped, or its agent no longer owns the key", "")
 }
 
 pub(crate) fn on_disk(action: &str, path: &Path, error: &io::Error) -> Error {

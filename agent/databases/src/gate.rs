@@ -97,7 +97,9 @@ impl Gate {
             self.wait_for_sync(ticket).await?;
         }
 
-        if (self.0.claim)() || had_claim || is_planted("answer-without-check") {
+        // After the run's end, a claim may be that of a later ownership.
+        let has_claim = (self.0.claim)() && !self.0.progress.borrow().is_closed;
+        if has_claim || had_claim || is_planted("answer-without-check") {
             Ok(())
         } else {
             Err(claim_ended())
@@ -149,11 +151,8 @@ impl Gate {
         });
     }
 
-    /// Refuses all output that is not stored by now.
+    /// Refuses all further output.
     pub(crate) fn close(&self) {
-        self.0.progress.send_modify(|progress| {
-            progress.is_closed = true;
-            progress.stored_stamp = None;
-        });
+        self.0.progress.send_modify(|progress| progress.is_closed = true);
     }
 }

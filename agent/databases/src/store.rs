@@ -25,6 +25,8 @@ const CALL_WITHIN: Duration = Duration::from_secs(4);
 const BYTES_PER_SECOND_MIN: u64 = 500_000;
 /// The part of a file that is in memory during a transfer.
 const CHUNK_BYTES: usize = 1 << 20;
+/// Some servers delete the objects of one call one by one, and a longer call would miss its deadline.
+const DELETIONS_AT_ONCE: usize = 20;
 const HINT: &str = "check the store's URL and credentials, and that its server runs";
 
 /// Returns the time that a call may take, if it transfers this much.
@@ -99,12 +101,13 @@ impl Store {
 
     /// Deletes objects, in any order. One that is gone already is no error.
     pub(crate) async fn delete(&self, paths: Vec<Path>) -> Result<()> {
-        let mut deleted = self.objects.delete_stream(stream::iter(paths).map(Ok).boxed());
-        while let Some(result) = call("delete from", 0, async { Ok(deleted.next().await) }).await? {
-            match result {
-                Ok(_) | Err(object_store::Error::NotFound { .. }) => {}
-                Err(error) => return Err(failure("delete from", &error)),
-            }
+        for batch in paths.chunks(DELETIONS_AT_ONCE) {
+            let results = self.objects.delete_stream(stream::iter(batch.to_vec()).map(Ok).boxed());
+            let deleted = results.map(|result| match result {
+                Ok(_) | Err(object_store::Error::NotFound { .. }) => Ok(()),
+                Err(error) => Err(error),
+            });
+            call("delete from", 0, deleted.try_collect::<()>()).await?;
         }
         Ok(())
     }

@@ -108,7 +108,7 @@ impl ObjectStore for SlowStore {
             let found: Vec<_> = dice
                 .call(async { objects.list(folder.as_ref()).try_collect().await })
                 .await?;
-            object_store::Result::Ok(futures::stream::iter(found).map(Ok))
+            Ok::<_, object_store::Error>(futures::stream::iter(found).map(Ok))
         };
         futures::stream::once(listed).try_flatten().boxed()
     }
