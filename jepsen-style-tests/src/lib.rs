@@ -13,6 +13,7 @@
 //! ```text
 //! meshkit-jepsen-style-tests run --seconds 600              run and check
 //! meshkit-jepsen-style-tests check HISTORY.jsonl            check a recorded history
+//! meshkit-jepsen-style-tests databases                      SQLite under agents, while machines and disks are lost
 //! meshkit-jepsen-style-tests failover --kills 20            measure the write outage after a kill
 //! meshkit-jepsen-style-tests operators                      50 operators, approvals, mass drains, watches, audit
 //! ```
@@ -20,6 +21,7 @@
 //! Process control is in `tests/harness`, and simulated faults are in `chaos/`.
 
 pub mod cluster;
+pub mod databases;
 mod error;
 pub mod failover;
 pub mod fault;

@@ -10,10 +10,10 @@ use std::{
     time::Duration,
 };
 
-use clap::{Parser, Subcommand};
+use clap::{Parser, Subcommand, ValueEnum as _};
 use harness::Network;
 use meshkit_jepsen_style_tests::{
-    Error, failover,
+    Error, databases, failover,
     fault::Fault,
     history::History,
     operators, ownership,
@@ -60,6 +60,8 @@ enum Command {
     },
     /// Let many operators change, request, approve and watch concurrently. Check the results, and measure the rate.
     Operators(Operators),
+    /// Run a SQLite server under agents with --store while machines fail, and check that no write is lost.
+    Databases(Databases),
 }
 
 /// Arguments of `run`.
@@ -122,12 +124,61 @@ impl Run {
         };
         println!("seed        {}", plan.seed);
         let record = run::run(&plan, |line| println!("{line}"))?;
-        println!("report      {}", plan.out.join("report.html").display());
-        print!("{}", run::summary(&record));
-        match record.error {
-            Some(_) if record.violations.is_empty() => Err(harness::Error::new("the run was not completed").into()),
-            _ => Ok(record.passed()),
+        conclude(&record, &plan.out)
+    }
+}
+
+/// Prints the verdict of a run. Returns true if it has passed.
+fn conclude(record: &Record, out: &Path) -> Result<bool, Error> {
+    println!("report      {}", out.join("report.html").display());
+    print!("{}", run::summary(record));
+    match record.error {
+        Some(_) if record.violations.is_empty() => Err(harness::Error::new("the run was not completed").into()),
+        _ => Ok(record.passed()),
+    }
+}
+
+/// Arguments of `databases`.
+#[derive(Debug, clap::Args)]
+struct Databases {
+    /// Duration of the faults, in seconds. It is extended until every nemesis has run once.
+    #[arg(long, default_value_t = 60, value_parser = clap::value_parser!(u64).range(0..=3_600))]
+    seconds: u64,
+    /// Nemeses that must run, separated by commas. By default, all.
+    #[arg(long, value_delimiter = ',')]
+    nemeses: Vec<databases::Nemesis>,
+    /// The mean pause between two requests of a busy key's client, in milliseconds.
+    #[arg(long, default_value_t = 250, value_parser = clap::value_parser!(u64).range(1..=1_000))]
+    pause_ms: u64,
+    /// Seed for the order of faults and the clients' choices; random by default.
+    #[arg(long)]
+    seed: Option<u64>,
+    /// Directory for the history, the final databases, the verdict, the report and the logs.
+    #[arg(long, default_value = "./jepsen-run")]
+    out: PathBuf,
+}
+
+impl Databases {
+    /// Runs in namespaces of its own. Returns true if the run counts and found no violation.
+    fn run(mut self) -> Result<bool, Error> {
+        if let Some(inner) = Network::rerun_program()? {
+            std::process::exit(inner.code().unwrap_or(3));
         }
+
+        if self.nemeses.is_empty() {
+            self.nemeses = databases::Nemesis::value_variants().to_vec();
+        }
+        let plan = databases::Plan {
+            length: Duration::from_secs(self.seconds),
+            nemeses: self.nemeses,
+            pause: Duration::from_millis(self.pause_ms),
+            seed: self.seed.unwrap_or_else(rand::random),
+            out: self.out,
+        };
+
+        println!("seed        {}", plan.seed);
+        let record = databases::run(&plan, |line| println!("{line}"))?;
+        conclude(&record, &plan.out)
     }
 }
 
@@ -228,6 +279,7 @@ fn run_command(command: Command) -> Result<bool, Error> {
         Command::Peer(arguments) => ownership::run_peer(&arguments).map(|()| true),
         Command::Check { history } => check(&history),
         Command::Operators(arguments) => arguments.run(),
+        Command::Databases(arguments) => arguments.run(),
         Command::Failover {
             kills,
             nodes,

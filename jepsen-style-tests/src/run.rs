@@ -16,6 +16,7 @@ use clap::ValueEnum as _;
 use harness::Programs;
 use rand::{SeedableRng as _, rngs::StdRng};
 
+pub(crate) use self::summary::fault as fault_line;
 pub use self::{summary::summary, workloads::Kind};
 use crate::{
     Error, Result,

@@ -102,6 +102,15 @@ step_habits() {
         --out "$TARGET_DIR/live-habits"
 }
 
+# Runs a SQLite server under agents with --store, while machines are lost with their disks, frozen and cut off.
+step_databases() {
+    needs namespaces litestream seaweedfs
+    choose_seed
+    rm -rf "$TARGET_DIR/live-databases"
+    limited "$PROGRAMS/meshkit-jepsen-style-tests" databases --seed "$seed" --seconds $((size * 30)) \
+        --out "$TARGET_DIR/live-databases"
+}
+
 # Restores the mesh from backups while shards split and merge, on built programs.
 step_restores() {
     choose_seed

@@ -8,7 +8,7 @@ LINTS=(python docs)
 TOOL_LINTS=(scripts typescript console workflows alerts dependencies advisories)
 
 # Each step test-CRATE runs the unit and integration tests of the crate meshkit-CRATE. These have no real clock.
-COMPUTING_CRATES=(test-{statemachine,statemachine-serving,proto,api-input,api-manual,api-records,chaos})
+COMPUTING_CRATES=(test-{statemachine,statemachine-serving,proto,api-input,api-manual,api-records,agent-databases,chaos})
 WAITING_CRATES=(test-{api-server,api-client,raft,replication,cli,node,api-quic,jepsen-style-tests,controllers,agent,bench})
 WAITING_CRATES+=(test-{api-https,fleet,harness,raft-rocksdb})
 CRATE_TESTS=("${COMPUTING_CRATES[@]}" "${WAITING_CRATES[@]}")
@@ -21,7 +21,7 @@ QUICK_STEPS+=("${END_TO_END_TESTS[@]}" "${PROGRAM_TESTS[@]}" tour lint rustdoc)
 
 # Long steps with a simulated clock, those that need about one core, and those that need the whole machine.
 SIMULATED=(campaign seeds plants traces properties observer)
-LOADED=(elastic habits restores outages contract upgrade hotkey wires fuzz)
+LOADED=(elastic habits databases restores outages contract upgrade hotkey wires fuzz)
 BUSY=(live benchmarks)
 # These two groups and the recipes mostly wait, each for about as long.
 AGENTS=(deploys loads gateways differences)

@@ -15,7 +15,7 @@ pub fn summary(record: &Record) -> String {
 }
 
 /// Returns the line for a fault that has ended.
-pub(super) fn fault(span: &Span) -> String {
+pub(crate) fn fault(span: &Span) -> String {
     let (from_s, until_s) = (span.from_us / 1_000_000, span.until_us / 1_000_000);
     let text = format!("{from_s}-{until_s} s, {} of {}: {}", span.lane, span.label, span.detail);
     line("fault", &text)

@@ -44,6 +44,19 @@ pub struct S3Server {
     address: String,
     /// The `host:port` of the part of SeaweedFS that serves the objects as files, and needs no signature.
     filer: String,
+    _sockets: Sockets,
+}
+
+/// The Unix sockets that SeaweedFS puts into `/tmp`, whatever its flags say. Dropping this deletes them.
+#[derive(Debug, Default)]
+struct Sockets(Vec<String>);
+
+impl Drop for Sockets {
+    fn drop(&mut self) {
+        for path in &self.0 {
+            fs::remove_file(path).ok();
+        }
+    }
 }
 
 impl S3Server {
@@ -86,10 +99,14 @@ impl S3Server {
         command
             .args(FLAGS)
             .args([format!("-ip={ip}"), format!("-ip.bind={ip}")]);
-        add_ports(&mut command, "master")?;
-        add_ports(&mut command, "volume")?;
-        let filer = format!("{ip}:{}", add_ports(&mut command, "filer")?);
-        let address = format!("{ip}:{}", add_ports(&mut command, "s3")?);
+        // After a bucket's first volume, a new server would pause all writes for 15 s before it creates six more.
+        command.env("WEED_MASTER_VOLUME_GROWTH_COPY_1", "1");
+
+        let mut sockets = Sockets::default();
+        add_ports(&mut command, &mut sockets, "master")?;
+        add_ports(&mut command, &mut sockets, "volume")?;
+        let filer = format!("{ip}:{}", add_ports(&mut command, &mut sockets, "filer")?);
+        let address = format!("{ip}:{}", add_ports(&mut command, &mut sockets, "s3")?);
 
         let log = File::create(folder.path().join("log")).doing("cannot create the S3 server's log")?;
         command.stdout(log.try_clone().doing("cannot share the S3 server's log")?);
@@ -104,6 +121,7 @@ impl S3Server {
             folder,
             address,
             filer,
+            _sockets: sockets,
         })
     }
 
@@ -117,13 +135,13 @@ impl S3Server {
         format!("s3://{BUCKET}/{prefix}?endpoint=http://{}", self.address)
     }
 
-    /// Returns the names of the objects and folders in one folder of the bucket. A missing folder has none.
+    /// Returns the names of the first 1,000 objects and folders in one folder of the bucket. A missing folder has none.
     ///
     /// # Errors
     /// The server does not respond.
     pub fn list(&self, folder: &str) -> Result<Vec<String>, Error> {
         let request =
-            format!("GET /buckets/{BUCKET}/{folder}/?limit=10000 HTTP/1.0\r\nAccept: application/json\r\n\r\n");
+            format!("GET /buckets/{BUCKET}/{folder}/?limit=1000 HTTP/1.0\r\nAccept: application/json\r\n\r\n");
         let response = exchange(&self.filer, &request).doing(format!("cannot list {folder} in the S3 server"))?;
         let body = response.split_once("\r\n\r\n").unwrap_or_default().1;
         let listing: Value = serde_json::from_str(body).unwrap_or_default();
@@ -145,9 +163,10 @@ impl S3Server {
 }
 
 /// Gives one part of the server free ports for HTTP and gRPC. Returns the port for HTTP.
-fn add_ports(command: &mut Command, part: &str) -> Result<String, Error> {
+fn add_ports(command: &mut Command, sockets: &mut Sockets, part: &str) -> Result<String, Error> {
     let [http, grpc] = free_addresses()?.map(|address| address.rsplit(':').next().unwrap_or_default().to_owned());
     command.args([format!("-{part}.port={http}"), format!("-{part}.port.grpc={grpc}")]);
+    sockets.0.push(format!("/tmp/seaweedfs-{part}-grpc-{grpc}.sock"));
     Ok(http)
 }
 

@@ -1,0 +1,277 @@
+//! Runs an unchanged SQLite server under `mesh agent --per-key --sqlite --store`, while its machines fail.
+//!
+//! Three `machines` with separate disks run the `services` against a real S3 server. `clients` append and read rows
+//! while `strikes` injects one fault after another. At the end all machines are destroyed, and `check` compares the
+//! clients' `history` with the rows that are `stored`. `coverage` decides if the run has done enough to count.
+
+mod check;
+mod clients;
+mod coverage;
+mod history;
+mod machines;
+mod services;
+mod stored;
+mod strikes;
+
+use std::{
+    fs,
+    path::{Path, PathBuf},
+    time::{Duration, Instant},
+};
+
+use api_client::Client;
+use harness::{S3Server, wait_for, wait_until};
+use proto::v1::CreateNamespaceRequest;
+use rand::{SeedableRng as _, rngs::StdRng, seq::SliceRandom as _};
+use tokio::runtime::Runtime;
+
+pub use self::strikes::Nemesis;
+use self::{
+    clients::Caller,
+    history::{History, Operation, Reply},
+    machines::{HOSTS, Launcher},
+    services::{CONTROL_KEY, SERVICES, Service, WITH_STORE, stored_keys},
+    strikes::{SERVED_WITHIN, Striker},
+};
+use crate::{
+    Error, Result,
+    cluster::Cluster,
+    error::Doing as _,
+    record::{Record, Violation},
+    report,
+    run::{fault_line, summary},
+    testbed::{Layout, Testbed},
+};
+
+/// Time limit for a busy key to fill its first copy.
+const NEW_COPY_WITHIN: Duration = Duration::from_secs(120);
+
+/// The parameters of a run.
+#[derive(Debug, Clone)]
+pub struct Plan {
+    /// No fault begins after this time, once every nemesis has run.
+    pub length: Duration,
+    /// The nemeses, which must all run.
+    pub nemeses: Vec<Nemesis>,
+    /// The mean pause between two requests of a busy key's client. It must not be zero.
+    pub pause: Duration,
+    /// Seed for the order of faults and the clients' choices.
+    pub seed: u64,
+    /// Directory for the history, the final databases, the verdict, the report and the logs.
+    pub out: PathBuf,
+}
+
+/// Runs the services under faults, and checks the result. Passes `progress` a line for each fault.
+///
+/// The process must run in namespaces of its own, and find `litestream` and `weed` in `PATH`.
+///
+/// # Errors
+/// The results cannot be written. Other errors are in the record.
+pub fn run(plan: &Plan, mut progress: impl FnMut(&str)) -> Result<Record> {
+    fs::create_dir_all(&plan.out).map_err(Error::file(&plan.out))?;
+    let [verdict, page] = ["verdict.txt", "report.html"].map(|name| plan.out.join(name));
+    // An interrupted run must not leave the results of an earlier one.
+    for path in [&verdict, &page].into_iter().filter(|path| path.exists()) {
+        fs::remove_file(path).map_err(Error::file(path))?;
+    }
+
+    let mut record = Record {
+        title: "Databases under live faults".to_owned(),
+        settings: vec![("seed".to_owned(), plan.seed.to_string())],
+        ..Record::default()
+    };
+    if let Err(error) = set_up_and_run(plan, &mut record, &mut progress) {
+        record.error = Some(error.to_string());
+    }
+
+    fs::write(&verdict, summary(&record)).map_err(Error::file(&verdict))?;
+    report::write(&record, &page)?;
+    Ok(record)
+}
+
+fn set_up_and_run(plan: &Plan, record: &mut Record, progress: &mut impl FnMut(&str)) -> Result<()> {
+    let mut testbed = Testbed::prepare(Layout {
+        nodes: 3,
+        // The store has the last host.
+        members: HOSTS as u64 + 1,
+        namespaces: true,
+        relays: false,
+        shims: false,
+        disks: false,
+        released: false,
+        environment: Vec::new(),
+    })?;
+    testbed.bootstrap()?;
+    let mesh = testbed.mesh();
+    let first_slot = testbed.first_member_slot().unwrap_or_default();
+    let store_slot = first_slot + HOSTS as u64;
+    let store = S3Server::start_in(mesh.network()?, store_slot)?;
+
+    let mut runtime = tokio::runtime::Builder::new_multi_thread();
+    let runtime = runtime.worker_threads(2).enable_all().build().map_err(Error::Runtime)?;
+    let client = runtime.block_on(async { Cluster::of(mesh)?.client_at(1) })?;
+    create_namespaces(&runtime, &client)?;
+
+    let python = stored::find_python()?;
+    let mut launcher = Launcher {
+        mesh,
+        store: &store,
+        python: &python,
+        out: &plan.out,
+        first_slot,
+        machines_started: 0,
+    };
+    let mut striker = Striker {
+        machines: (0..HOSTS).map(|host| launcher.start(host)).collect::<Result<_>>()?,
+        launcher,
+        network: mesh.network()?,
+        store_slot,
+        history: History::new(),
+        client,
+        runtime: runtime.handle().clone(),
+        rng: StdRng::seed_from_u64(plan.seed),
+        violations: Vec::new(),
+    };
+
+    // The data is checked even after a fault has failed, because a lost write may be the cause.
+    let ran = run_clients(plan, &mut striker, record, progress);
+    let checked = check_store(&mut striker, record);
+    let history = striker.history.operations().clone();
+    coverage::check(&history, &plan.nemeses, record);
+    record.violations.append(&mut striker.violations);
+    record.owners = coverage::owners(&history);
+    let with_store = history.iter().filter(|operation| operation.key != CONTROL_KEY);
+    record.requests = with_store.map(Operation::to_request).collect();
+
+    save_history(&history, &plan.out.join("history.jsonl"))?;
+    fs::copy(store.log(), plan.out.join("store.log")).map_err(Error::file(&store.log()))?;
+    testbed.save_logs(&plan.out)?;
+    ran.and(checked)
+}
+
+fn create_namespaces(runtime: &Runtime, client: &Client) -> Result<()> {
+    for service in SERVICES {
+        let creating = client.create_namespace(CreateNamespaceRequest {
+            id: service.name.to_owned(),
+            service: service.name.to_owned(),
+            reason: "the databases workload".to_owned(),
+            ..CreateNamespaceRequest::default()
+        });
+        runtime.block_on(creating).doing("creating a namespace")?;
+    }
+    Ok(())
+}
+
+/// Runs the clients under the faults, and then reads every key whole.
+fn run_clients(
+    plan: &Plan,
+    striker: &mut Striker<'_>,
+    record: &mut Record,
+    progress: &mut impl FnMut(&str),
+) -> Result<()> {
+    let caller = Caller {
+        history: striker.history.clone(),
+        hosts: (0..HOSTS)
+            .map(|host| striker.launcher.ip_of(host))
+            .collect::<Result<_>>()?,
+    };
+    let clients = caller.start_clients(&striker.runtime, plan.pause, &mut striker.rng);
+    striker.wait_recovered()?;
+    inject_faults(plan, striker, record, progress)?;
+    drop(clients);
+    let stopped_us = striker.history.now_us();
+
+    for key in [stored_keys(), vec![CONTROL_KEY]].concat() {
+        let rows = wait_for(SERVED_WITHIN, &format!("the final read of {key}"), || {
+            striker.runtime.block_on(caller.read_all(key))
+        })?;
+        if key == CONTROL_KEY {
+            // A write that was still running may add its row after this read, and would look lost.
+            let mut history = striker.history.operations().clone();
+            for late in history.iter_mut().filter(|operation| operation.ended_us > stopped_us) {
+                late.reply = Reply::Missing;
+            }
+            coverage::check_control(&check::check(key, &history, &rows.last), record);
+        }
+    }
+    Ok(())
+}
+
+/// Injects rounds of faults, one at a time, and waits for service to return after each.
+fn inject_faults(
+    plan: &Plan,
+    striker: &mut Striker<'_>,
+    record: &mut Record,
+    progress: &mut impl FnMut(&str),
+) -> Result<()> {
+    // A key begins a new copy after some dozens of uploads. The load must be high enough for that.
+    for key in WITH_STORE.map(Service::first_key) {
+        wait_until(NEW_COPY_WITHIN, &format!("{key} to begin a second copy"), || {
+            stored::copies_of_latest_run(key, striker.launcher.store).is_ok_and(|copies| copies > 1)
+        })?;
+        record.checked.push(format!("the load makes {key} begin new copies"));
+    }
+
+    let end = Instant::now() + plan.length;
+    let mut order = StdRng::seed_from_u64(plan.seed);
+    let mut round = Vec::new();
+    while record.faults.len() < plan.nemeses.len() || Instant::now() < end {
+        if round.is_empty() {
+            round.clone_from(&plan.nemeses);
+            round.shuffle(&mut order);
+        }
+        let Some(nemesis) = round.pop() else { break };
+
+        let fault = striker.inject(nemesis)?;
+        progress(&fault_line(&fault));
+        record.faults.push(fault);
+
+        if let Err(error) = striker.wait_recovered() {
+            let problem = format!("after {nemesis}: {error}");
+            record.violations.push(Violation::new("service returns", problem));
+            return Err(error);
+        }
+    }
+
+    record
+        .checked
+        .push(format!("service returned after each of {} faults", record.faults.len()));
+    Ok(())
+}
+
+/// Destroys all machines, so that no last sync helps. Then compares the history with the databases in the store.
+fn check_store(striker: &mut Striker<'_>, record: &mut Record) -> Result<()> {
+    for machine in &mut striker.machines {
+        machine.destroy()?;
+    }
+    let history = striker.history.operations().clone();
+
+    let launcher = &striker.launcher;
+    let mut sizes = Vec::new();
+    for key in stored_keys() {
+        match stored::fetch_table(key, launcher.mesh, launcher.store, launcher.python, launcher.out) {
+            Ok(table) => {
+                record.violations.extend(check::check(key, &history, &table));
+                sizes.push(format!("{key} {}", table.len()));
+            }
+            Err(error) => {
+                let problem = format!("{key}: {error}");
+                record
+                    .violations
+                    .push(Violation::new("the store has an intact database", problem));
+            }
+        }
+    }
+    record.checked.push(format!(
+        "all responses against the rows in the store: {}",
+        sizes.join(", ")
+    ));
+    Ok(())
+}
+
+fn save_history(history: &[Operation], path: &Path) -> Result<()> {
+    let lines = history
+        .iter()
+        .filter_map(|operation| serde_json::to_string(operation).ok());
+    fs::write(path, String::from_iter(lines.map(|line| line + "\n"))).map_err(Error::file(path))
+}
