@@ -1,10 +1,14 @@
-//! Regression check: compares the ratios of a run with those recorded in a JSON file.
+//! Regression check: compares the ratios of a run with those recorded in a JSON file, or a release's with 1.
 
-use std::{collections::BTreeMap, path::Path};
+use std::{collections::BTreeMap, fmt, path::Path};
 
 use serde_json::{Value, json};
 
-use crate::{Error, Result, ratios::Figure, report::Report};
+use crate::{
+    Error, Result,
+    ratios::{Figure, Metric},
+    report::Report,
+};
 
 /// Recorded ratios of the mesh to etcd.
 #[derive(Debug, Clone, PartialEq)]
@@ -68,23 +72,9 @@ impl Baseline {
                 report.note(name, "not measured");
                 continue;
             };
-            let (relation, sign) = if metric.higher_is_better() {
-                ("≥", -1.0)
-            } else {
-                ("≤", 1.0)
-            };
-            let margin: f64 = sign * metric.tolerance();
-            let bound = recorded * (1.0 + margin);
-            let holds = if metric.higher_is_better() {
-                ratio >= bound
-            } else {
-                ratio <= bound
-            };
-            let limit = format!(
-                "{relation} {bound:.2} (recorded {recorded:.2}, {:+.0} %)",
-                margin * 100.0
-            );
-            report.check(name, format!("{ratio:.2}"), &limit, holds);
+            let bound = Bound::new(metric, *recorded, metric.tolerance());
+            let limit = format!("{bound} (recorded {recorded:.2}, {:+.0} %)", bound.margin * 100.0);
+            report.check(name, format!("{ratio:.2}"), &limit, bound.admits(ratio));
             compared += 1;
         }
         for figure in figures.iter().filter(|figure| !self.ratios.contains_key(&figure.name)) {
@@ -107,17 +97,70 @@ impl Baseline {
     }
 }
 
+/// Returns a verdict for each figure that was measured beside a release. The mesh must be about as good, or better.
+pub fn check_beside_release(figures: &[Figure]) -> Report {
+    let mut report = Report::default();
+    for figure in figures {
+        let bound = Bound::new(figure.metric, 1.0, figure.metric.tolerance_beside_release());
+        match figure.ratio() {
+            Some(ratio) => report.check(
+                &figure.name,
+                format!("{ratio:.2}"),
+                &bound.to_string(),
+                bound.admits(ratio),
+            ),
+            None => report.note(&figure.name, "not measured"),
+        }
+    }
+    report
+}
+
+/// The worst ratio that passes.
+struct Bound {
+    ratio: f64,
+    /// The share by which it differs from the expected ratio. It is negative if a higher ratio is better.
+    margin: f64,
+}
+
+impl Bound {
+    fn new(metric: Metric, expected: f64, tolerance: f64) -> Self {
+        let margin = if metric.higher_is_better() {
+            -tolerance
+        } else {
+            tolerance
+        };
+        Self {
+            ratio: expected * (1.0 + margin),
+            margin,
+        }
+    }
+
+    fn admits(&self, ratio: f64) -> bool {
+        if self.margin < 0.0 {
+            ratio >= self.ratio
+        } else {
+            ratio <= self.ratio
+        }
+    }
+}
+
+impl fmt::Display for Bound {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let relation = if self.margin < 0.0 { "≥" } else { "≤" };
+        write!(f, "{relation} {:.2}", self.ratio)
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::ratios::Metric;
 
     /// Returns a CPU figure and a rate figure with these ratios.
     fn figures(cpu: f64, rate: f64) -> Vec<Figure> {
         let figure = |name: &str, metric: Metric, ratio: f64| Figure {
             name: name.to_owned(),
             metric,
-            etcd: Some(100.0),
+            rival: Some(100.0),
             mesh: Some(100.0 * ratio),
         };
         vec![figure("cpu", Metric::Cpu, cpu), figure("rate", Metric::Rate, rate)]
@@ -147,13 +190,29 @@ mod tests {
     }
 
     #[test]
+    fn build_that_is_slower_than_the_release_fails() {
+        for (cpu, rate, passes) in [
+            (1.09, 0.86, true),
+            (0.5, 2.0, true),
+            (1.21, 1.0, false),
+            (1.0, 0.83, false),
+        ] {
+            assert_eq!(
+                check_beside_release(&figures(cpu, rate)).passed(),
+                passes,
+                "{cpu}, {rate}"
+            );
+        }
+    }
+
+    #[test]
     fn partial_run_passes_but_run_without_ratios_fails() {
         let mut run = figures(0.5, 2.0);
-        run[0].etcd = None;
+        run[0].rival = None;
         let report = baseline().check(&run);
         assert!(report.passed());
         assert!(report.markdown().contains("| cpu | not measured |"));
-        run[1].etcd = None;
+        run[1].rival = None;
         assert!(!baseline().check(&run).passed());
     }
 

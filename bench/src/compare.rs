@@ -1,24 +1,20 @@
-//! Measures the mesh and etcd alternately.
+//! Measures the mesh in turns with its rival, which is etcd or an earlier release.
 
 mod cli;
 pub(crate) mod failover;
+mod system;
 
-use std::{sync::Arc, time::Duration};
+use std::{path::PathBuf, time::Duration};
 
-use api_client::{Endpoint, TlsConnect};
-use tokio::runtime::Runtime;
+use harness::Programs;
 
+use self::system::System;
 use crate::{
     Error, Result,
-    etcd::{self, Etcd},
     load::{self, Kind, Sample},
-    mesh::{Mesh, MeshTarget},
     table::{Machine, Report, Row, Times},
     usage,
 };
-
-/// Maximum number of repeats of a measurement in which calls failed, for example after a leader change.
-const REPEATS_MAX: u32 = 2;
 
 /// The systems to measure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
@@ -26,7 +22,7 @@ pub enum Sides {
     /// Both, alternately.
     #[default]
     Both,
-    /// Only etcd.
+    /// Only etcd, or the release in its place.
     Etcd,
     /// Only the mesh, for profiling it.
     Mesh,
@@ -49,16 +45,32 @@ pub struct Plan {
     pub window: Duration,
     /// The systems to measure.
     pub sides: Sides,
+    /// The folder with the programs of a release, which then takes etcd's place.
+    pub release: Option<PathBuf>,
     /// Leader kills on each side. 0 leaves the failover out.
     pub kills: u32,
     /// Runs of each side's command-line client. 0 leaves them out.
     pub cli_runs: u32,
 }
 
-struct Running {
-    mesh: Mesh,
-    patches: MeshTarget,
-    etcd: Option<etcd::Cluster>,
+/// A system, and its column in the tables.
+struct Contestant {
+    system: System,
+    name: &'static str,
+    is_rival: bool,
+}
+
+impl Contestant {
+    /// Returns the one of two lists that takes this system's results.
+    fn choose<'a, T>(&self, rival: &'a mut Vec<T>, mesh: &'a mut Vec<T>) -> &'a mut Vec<T> {
+        if self.is_rival { rival } else { mesh }
+    }
+}
+
+impl Plan {
+    fn rival_name(&self) -> &'static str {
+        if self.release.is_some() { "release" } else { "etcd" }
+    }
 }
 
 /// Runs the comparison. Calls `progress` with a line after each measurement.
@@ -70,48 +82,33 @@ pub fn run(plan: &Plan, mut progress: impl FnMut(String)) -> Result<Report> {
         .enable_all()
         .build()
         .map_err(Error::Runtime)?;
-    // etcd uses the mesh's scratch directory, so that both are on one disk.
-    let mesh = Mesh::start()?;
-    let scratch = mesh.processes().scratch().to_owned();
-    let syncs_per_second = usage::syncs_per_second(&scratch)?;
-    let etcd = match plan.sides {
-        Sides::Both | Sides::Etcd => {
-            Some(runtime.block_on(etcd::Cluster::start(mesh.processes().programs(), &scratch.join("etcd")))?)
-        }
-        Sides::Mesh => None,
-    };
-    runtime.block_on(mesh.register(plan.keys))?;
-    let mut running = Running {
-        patches: mesh.target()?,
-        mesh,
-        etcd,
-    };
+    runtime.block_on(measure(plan, &mut progress))
+}
+
+async fn measure(plan: &Plan, progress: &mut impl FnMut(String)) -> Result<Report> {
+    // A mesh also keeps its data in a temporary folder, so both systems are on one disk.
+    let scratch = tempfile::tempdir().map_err(Error::Runtime)?;
+    let syncs_per_second = usage::syncs_per_second(scratch.path())?;
+    let mut contestants = start(plan, scratch.path().join("etcd")).await?;
+
     let mut rows = Vec::new();
-    if plan.kinds.contains(&Kind::Get) || plan.cli_runs > 0 {
-        fill(&runtime, &running, plan)?;
-    }
-    for kind in &plan.kinds {
-        for clients in &plan.clients {
-            let load = load::Plan {
-                kind: *kind,
-                clients: *clients,
-                keys: plan.keys,
-                warmup: plan.warmup,
-                window: plan.window,
-            };
-            rows.push(row(&runtime, &running, plan, load, &mut progress)?);
+    for &kind in &plan.kinds {
+        for &clients in &plan.clients {
+            rows.push(measure_load(&contestants, plan, kind, clients, progress).await?);
         }
     }
-    let measured_mesh = (plan.sides != Sides::Etcd).then_some(&running.mesh);
-    let cli = cli::measure(measured_mesh, running.etcd.as_ref(), plan.cli_runs)?;
+    let cli = time_commands(&contestants, plan.cli_runs)?;
     // The kills come last, because a restarted member has cold caches.
-    let failover = runtime.block_on(kill_leaders(&mut running, plan, &mut progress))?;
+    let failover = kill_leaders(&mut contestants, plan.kills, progress).await?;
+
+    let rival = contestants.iter().find(|contestant| contestant.is_rival);
     Ok(Report {
         machine: Machine {
             cores: std::thread::available_parallelism().map_or(0, usize::from),
             syncs_per_second,
-            etcd: running.etcd.as_ref().map(|etcd| etcd.version().to_owned()),
         },
+        rival_name: plan.rival_name(),
+        rival_version: rival.map(|rival| rival.system.version()),
         keys: plan.keys,
         rounds: plan.rounds,
         warmup: plan.warmup,
@@ -123,114 +120,118 @@ pub fn run(plan: &Plan, mut progress: impl FnMut(String)) -> Result<Report> {
     })
 }
 
-/// Kills the leader of each side in turns.
-async fn kill_leaders(running: &mut Running, plan: &Plan, progress: &mut impl FnMut(String)) -> Result<Times> {
-    let mut times = Times::default();
-    for kill in 1..=plan.kills {
-        if let Some(etcd) = &mut running.etcd {
-            let outage = failover::measure(etcd, &Etcd).await?;
-            progress(format!("Leader kill {kill}, Etcd: {} ms", outage.as_millis()));
-            times.etcd.push(outage);
+/// Starts the systems that the plan names, and gives their keys values if a measurement reads them.
+async fn start(plan: &Plan, etcd_folder: PathBuf) -> Result<Vec<Contestant>> {
+    let mut contestants = Vec::new();
+    if plan.sides != Sides::Mesh {
+        let system = match &plan.release {
+            Some(folder) => System::start_mesh(Programs::found_in(folder)?, plan.keys).await?,
+            None => System::start_etcd(&etcd_folder).await?,
+        };
+        contestants.push(Contestant {
+            system,
+            name: plan.rival_name(),
+            is_rival: true,
+        });
+    }
+    if plan.sides != Sides::Etcd {
+        contestants.push(Contestant {
+            system: System::start_mesh(Programs::find()?, plan.keys).await?,
+            name: "mesh",
+            is_rival: false,
+        });
+    }
+
+    if plan.kinds.contains(&Kind::Get) || plan.cli_runs > 0 {
+        for contestant in &contestants {
+            contestant.system.fill(plan.keys).await?;
         }
-        if plan.sides != Sides::Etcd {
-            let outage = failover::measure(&mut running.mesh, &running.patches).await?;
-            progress(format!("Leader kill {kill}, Mesh: {} ms", outage.as_millis()));
-            times.mesh.push(outage);
+    }
+    Ok(contestants)
+}
+
+async fn measure_load(
+    contestants: &[Contestant],
+    plan: &Plan,
+    kind: Kind,
+    clients: usize,
+    progress: &mut impl FnMut(String),
+) -> Result<Row> {
+    let load = load::Plan {
+        kind,
+        clients,
+        keys: plan.keys,
+        warmup: plan.warmup,
+        window: plan.window,
+    };
+    let mut row = Row {
+        kind,
+        clients,
+        rival: Vec::new(),
+        mesh: Vec::new(),
+    };
+
+    let mut order = Vec::from_iter(contestants);
+    for round in 1..=plan.rounds {
+        for contestant in &order {
+            let sample = contestant.system.sample(load).await?;
+            let result = describe(&sample);
+            progress(format!(
+                "{kind:?} {clients} clients, round {round}, {}: {result}",
+                contestant.name
+            ));
+            contestant.choose(&mut row.rival, &mut row.mesh).push(sample);
+        }
+        // Alternate the order, because one side's dirty pages and compaction slow down the next.
+        order.reverse();
+    }
+    Ok(row)
+}
+
+fn describe(sample: &Sample) -> String {
+    let last_error = sample.last_error.as_ref();
+    format!(
+        "{:.0}/s, p50 {} us, p99 {} us, CPU {:.0} us/op, {} errors{}",
+        sample.per_second,
+        sample.p50_us,
+        sample.p99_us,
+        sample.cpu_us,
+        sample.errors,
+        last_error.map_or_else(String::new, |error| format!(" ({error})")),
+    )
+}
+
+/// Runs each system's command-line client in turns.
+fn time_commands(contestants: &[Contestant], runs: u32) -> Result<Times> {
+    let mut commands = Vec::from_iter(
+        contestants
+            .iter()
+            .filter_map(|contestant| Some((contestant, contestant.system.read_command()?))),
+    );
+
+    let mut times = Times::default();
+    for _ in 0..runs {
+        for (contestant, command) in &mut commands {
+            let time = cli::time(command)?;
+            contestant.choose(&mut times.rival, &mut times.mesh).push(time);
         }
     }
     Ok(times)
 }
 
-fn row(
-    runtime: &Runtime,
-    running: &Running,
-    plan: &Plan,
-    load: load::Plan,
-    progress: &mut impl FnMut(String),
-) -> Result<Row> {
-    let mut row = Row {
-        kind: load.kind,
-        clients: load.clients,
-        etcd: Vec::new(),
-        mesh: Vec::new(),
-    };
-    for round in 0..plan.rounds {
-        // Alternate the order, because one side's dirty pages and compaction slow down the next.
-        let mut sides = [Sides::Etcd, Sides::Mesh];
-        if round % 2 == 1 {
-            sides.reverse();
-        }
-        for side in sides {
-            if plan.sides != Sides::Both && plan.sides != side {
-                continue;
-            }
-            let sample = runtime.block_on(sample(running, side, load))?;
+/// Kills the leader of each system in turns.
+async fn kill_leaders(contestants: &mut [Contestant], kills: u32, progress: &mut impl FnMut(String)) -> Result<Times> {
+    let mut times = Times::default();
+    for kill in 1..=kills {
+        for contestant in &mut *contestants {
+            let outage = contestant.system.kill_leader().await?;
             progress(format!(
-                "{:?} {} clients, round {}, {side:?}: {:.0}/s, p50 {} us, p99 {} us, CPU {:.0} us/op, {} errors{}",
-                load.kind,
-                load.clients,
-                round + 1,
-                sample.per_second,
-                sample.p50_us,
-                sample.p99_us,
-                sample.cpu_us,
-                sample.errors,
-                sample
-                    .last_error
-                    .as_ref()
-                    .map_or_else(String::new, |error| format!(" ({error})")),
+                "Leader kill {kill}, {}: {} ms",
+                contestant.name,
+                outage.as_millis()
             ));
-            match side {
-                Sides::Etcd => row.etcd.push(sample),
-                Sides::Mesh | Sides::Both => row.mesh.push(sample),
-            }
+            contestant.choose(&mut times.rival, &mut times.mesh).push(outage);
         }
     }
-    Ok(row)
-}
-
-/// Takes one measurement, and repeats it if calls failed.
-async fn sample(running: &Running, side: Sides, load: load::Plan) -> Result<Sample> {
-    let mut last = None;
-    for _ in 0..=REPEATS_MAX {
-        let sample = match (side, &running.etcd) {
-            (Sides::Etcd, Some(etcd)) => load::measure(&Etcd, &etcd.leader().await?, &etcd.pids(), load).await?,
-            (Sides::Etcd, None) => return Err(Error::Invalid("etcd was not started".to_owned())),
-            (Sides::Mesh | Sides::Both, _) => {
-                let leader: (Arc<TlsConnect>, Endpoint) = running.mesh.leader().await?;
-                load::measure(&running.patches, &leader, &running.mesh.pids(), load).await?
-            }
-        };
-        if sample.errors == 0 {
-            return Ok(sample);
-        }
-        last = Some(sample);
-    }
-    last.ok_or_else(|| Error::Invalid("nothing was measured".to_owned()))
-}
-
-/// Writes until every key has a value, so that reads find one.
-fn fill(runtime: &Runtime, running: &Running, plan: &Plan) -> Result<()> {
-    use crate::{link::Link, load::Target as _};
-    let failed = |error| Error::Grpc {
-        doing: "writing the first values".to_owned(),
-        error: Box::new(error),
-    };
-    runtime.block_on(async {
-        if plan.sides != Sides::Etcd {
-            let (tls, leader) = running.mesh.leader().await?;
-            let link = Link::open(&tls, &leader).await?;
-            for key in 0..plan.keys {
-                running.patches.put(&link, key, "x".repeat(256)).await.map_err(failed)?;
-            }
-        }
-        if let Some(etcd) = &running.etcd {
-            let (tls, leader) = etcd.leader().await?;
-            let link = Link::open(&tls, &leader).await?;
-            for key in 0..plan.keys {
-                Etcd.put(&link, key, "x".repeat(256)).await.map_err(failed)?;
-            }
-        }
-        Ok(())
-    })
+    Ok(times)
 }

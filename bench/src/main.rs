@@ -9,7 +9,7 @@ use std::{path::PathBuf, process::ExitCode, time::Duration};
 use clap::{Parser, Subcommand, ValueEnum};
 use meshkit_bench::{
     agent,
-    baseline::Baseline,
+    baseline::{self, Baseline},
     compare::{self, Sides},
     fleet,
     load::Kind,
@@ -144,6 +144,9 @@ struct Compare {
     /// The systems to measure.
     #[arg(long, value_enum, default_value_t)]
     sides: Sides,
+    /// Measure beside the release whose programs are in this folder, in place of etcd. Exit 1 if this build is slower.
+    #[arg(long, value_name = "FOLDER", conflicts_with_all = ["check", "record", "write"])]
+    release: Option<PathBuf>,
     /// Write the tables into this document, between its two markers.
     #[arg(long)]
     write: Option<PathBuf>,
@@ -177,6 +180,7 @@ impl Compare {
             warmup: Duration::from_secs(self.warmup),
             window: Duration::from_secs(self.seconds),
             sides: self.sides,
+            release: self.release.clone(),
             kills: if_selected(Load::Failover, self.kills),
             cli_runs: if_selected(Load::Cli, self.cli_runs),
         }
@@ -202,8 +206,14 @@ impl Compare {
             Some(_) => eprintln!("meshkit-bench: cannot record ratios: calls failed; run it again"),
             None => {}
         }
-        if let Some(baseline) = baseline {
-            let verdicts = baseline.check(&report.figures());
+        let verdicts = match baseline {
+            Some(baseline) => Some(baseline.check(&report.figures())),
+            None => self
+                .release
+                .is_some()
+                .then(|| baseline::check_beside_release(&report.figures())),
+        };
+        if let Some(verdicts) = verdicts {
             println!("{}", verdicts.markdown());
             passed &= verdicts.passed();
         }

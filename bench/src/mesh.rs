@@ -51,7 +51,15 @@ impl Mesh {
     /// # Errors
     /// The nodes do not become ready.
     pub fn start_with(options: harness::Options) -> Result<Self> {
-        let processes = harness::Mesh::start(options)?;
+        Self::connect(harness::Mesh::start(options)?)
+    }
+
+    /// Starts three nodes from the programs of another build.
+    pub(crate) fn start_from(programs: harness::Programs) -> Result<Self> {
+        Self::connect(harness::Mesh::start_from(programs, harness::Options::default())?)
+    }
+
+    fn connect(processes: harness::Mesh) -> Result<Self> {
         let call = |doing: &str| {
             let doing = doing.to_owned();
             move |error| Error::Call { doing, error }

@@ -1,4 +1,4 @@
-//! Figures of the mesh and of etcd from one run, and their ratios.
+//! Figures of the mesh and of its rival from one run, and their ratios.
 
 use std::fmt::Write as _;
 
@@ -34,6 +34,12 @@ impl Metric {
         }
     }
 
+    /// Returns the share by which the mesh may be worse than a release in the same run. Two builds of one program
+    /// react alike to the machine, so their ratio varies less than that to etcd.
+    pub fn tolerance_beside_release(self) -> f64 {
+        self.tolerance() / 2.0
+    }
+
     fn format(self, value: f64) -> String {
         match self {
             Self::Cpu => format!("{value:.0} µs"),
@@ -52,22 +58,22 @@ pub struct Figure {
     pub name: String,
     /// The kind of figure.
     pub metric: Metric,
-    /// etcd's value.
-    pub etcd: Option<f64>,
+    /// The rival's value.
+    pub rival: Option<f64>,
     /// The mesh's value.
     pub mesh: Option<f64>,
 }
 
 impl Figure {
-    /// Returns the mesh's value divided by etcd's, if both were measured.
+    /// Returns the mesh's value divided by the rival's, if both were measured.
     pub fn ratio(&self) -> Option<f64> {
-        Some(self.mesh? / self.etcd?).filter(|ratio| ratio.is_finite())
+        Some(self.mesh? / self.rival?).filter(|ratio| ratio.is_finite())
     }
 }
 
 /// Returns the figures and their ratios as a table.
-pub fn markdown(figures: &[Figure]) -> String {
-    let mut text = "| work | etcd | mesh | mesh / etcd | better |\n|---|---|---|---|---|\n".to_owned();
+pub fn markdown(rival_name: &str, figures: &[Figure]) -> String {
+    let mut text = format!("| work | {rival_name} | mesh | mesh / {rival_name} | better |\n|---|---|---|---|---|\n");
     for figure in figures {
         let cell = |value: Option<f64>| value.map_or_else(|| "–".to_owned(), |value| figure.metric.format(value));
         let ratio = figure
@@ -78,8 +84,8 @@ pub fn markdown(figures: &[Figure]) -> String {
         } else {
             "lower"
         };
-        let (etcd, mesh) = (cell(figure.etcd), cell(figure.mesh));
-        let _ = writeln!(text, "| {} | {etcd} | {mesh} | {ratio} | {better} |", figure.name);
+        let (rival, mesh) = (cell(figure.rival), cell(figure.mesh));
+        let _ = writeln!(text, "| {} | {rival} | {mesh} | {ratio} | {better} |", figure.name);
     }
     text
 }

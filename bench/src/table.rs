@@ -19,8 +19,6 @@ pub struct Machine {
     pub cores: usize,
     /// Appends of 4 KiB with fdatasync.
     pub syncs_per_second: f64,
-    /// etcd's version.
-    pub etcd: Option<String>,
 }
 
 /// One load on both sides.
@@ -30,8 +28,8 @@ pub struct Row {
     pub kind: Kind,
     /// Number of clients.
     pub clients: usize,
-    /// Every measurement of etcd, in order of time.
-    pub etcd: Vec<Sample>,
+    /// Every measurement of the rival, in order of time.
+    pub rival: Vec<Sample>,
     /// Every measurement of the mesh, in order of time.
     pub mesh: Vec<Sample>,
 }
@@ -39,15 +37,15 @@ pub struct Row {
 /// Repeated timings of one event on both sides. A side that was not measured is empty.
 #[derive(Debug, Clone, Default)]
 pub struct Times {
-    /// etcd's timings.
-    pub etcd: Vec<Duration>,
+    /// The rival's timings.
+    pub rival: Vec<Duration>,
     /// The mesh's timings.
     pub mesh: Vec<Duration>,
 }
 
 impl Times {
     fn count(&self) -> usize {
-        self.etcd.len().max(self.mesh.len())
+        self.rival.len().max(self.mesh.len())
     }
 
     fn figure(&self, name: &str, metric: Metric) -> Option<Figure> {
@@ -55,7 +53,7 @@ impl Times {
         (self.count() > 0).then(|| Figure {
             name: name.to_owned(),
             metric,
-            etcd: median_ms(&self.etcd),
+            rival: median_ms(&self.rival),
             mesh: median_ms(&self.mesh),
         })
     }
@@ -66,6 +64,10 @@ impl Times {
 pub struct Report {
     /// The machine.
     pub machine: Machine,
+    /// The title of the rival's columns.
+    pub rival_name: &'static str,
+    /// The rival's name and version, if it was measured.
+    pub rival_version: Option<String>,
     /// Number of etcd keys, and of peers.
     pub keys: usize,
     /// Measurements per side and load.
@@ -89,7 +91,7 @@ impl Report {
     pub fn errors(&self) -> u64 {
         self.rows
             .iter()
-            .flat_map(|row| row.etcd.iter().chain(&row.mesh))
+            .flat_map(|row| row.rival.iter().chain(&row.mesh))
             .map(|sample| sample.errors)
             .sum()
     }
@@ -108,10 +110,11 @@ impl Report {
     /// Returns the table of ratios, followed by one table per kind of load.
     pub fn markdown(&self) -> String {
         let mut text = String::new();
-        let etcd = self.machine.etcd.as_deref().unwrap_or("absent");
+        let rival = self.rival_name;
+        let version = self.rival_version.as_deref().unwrap_or("no rival");
         let _ = writeln!(
             text,
-            "MeshKit built with the `{}` profile; etcd {etcd}; {} cores for six servers and the clients; {:.0} appends of 4 KiB with fdatasync per second; \
+            "MeshKit built with the `{}` profile; {version}; {} cores for six servers and the clients; {:.0} appends of 4 KiB with fdatasync per second; \
              {} keys; medians of {} rounds of {} s each, after {} s that do not count; {} calls failed.",
             self.profile,
             self.machine.cores,
@@ -126,27 +129,24 @@ impl Report {
             let _ = writeln!(text, "Failover is the median of {} kills.", self.failover.count());
         }
         if self.cli.count() > 0 {
-            let runs = self.cli.count();
-            let _ = writeln!(
-                text,
-                "Process time is the median of {runs} runs, beside `etcdctl get` if installed."
-            );
+            let _ = writeln!(text, "Process time is the median of {} runs.", self.cli.count());
         }
         text.push('\n');
-        text.push_str(&ratios::markdown(&self.figures()));
+        text.push_str(&ratios::markdown(rival, &self.figures()));
         for (kind, title) in [
-            (
-                Kind::Put,
-                "Writes: a 256-byte label patch beside a 256-byte put, at the leader",
-            ),
-            (Kind::Get, "Linearizable reads: one peer beside one key, at the leader"),
+            (Kind::Put, "Writes of 256 bytes, at the leader"),
+            (Kind::Get, "Linearizable reads, at the leader"),
         ] {
             let rows: Vec<_> = self.rows.iter().filter(|row| row.kind == kind).collect();
             if rows.is_empty() {
                 continue;
             }
             let _ = writeln!(text, "\n{title}\n");
-            text.push_str("| clients | etcd/s | mesh/s | ratio | ratio of each round | etcd p50 / p99 ms | mesh p50 / p99 ms | etcd CPU µs/op | mesh CPU µs/op | etcd RSS MiB | mesh RSS MiB |\n");
+            let _ = writeln!(
+                text,
+                "| clients | {rival}/s | mesh/s | ratio | ratio of each round | {rival} p50 / p99 ms | mesh p50 / p99 ms \
+                 | {rival} CPU µs/op | mesh CPU µs/op | {rival} RSS MiB | mesh RSS MiB |"
+            );
             text.push_str("|---|---|---|---|---|---|---|---|---|---|---|\n");
             for row in rows {
                 text.push_str(&row.markdown());
@@ -190,7 +190,7 @@ impl Row {
         let figure = |work: &str, metric: Metric, value: fn(&Sample) -> f64| Figure {
             name: format!("{work}, {clients}"),
             metric,
-            etcd: median(self.etcd.iter().map(value)),
+            rival: median(self.rival.iter().map(value)),
             mesh: median(self.mesh.iter().map(value)),
         };
         match (self.kind, self.clients) {
@@ -207,14 +207,14 @@ impl Row {
 
     fn markdown(&self) -> String {
         let round_ratios: Vec<String> = self
-            .etcd
+            .rival
             .iter()
             .zip(&self.mesh)
-            .map(|(etcd, mesh)| format!("{:.2}", mesh.per_second / etcd.per_second))
+            .map(|(rival, mesh)| format!("{:.2}", mesh.per_second / rival.per_second))
             .collect();
         let rate = |samples: &[Sample]| median(samples.iter().map(|sample| sample.per_second));
-        let ratio = match (rate(&self.mesh), rate(&self.etcd)) {
-            (Some(mesh), Some(etcd)) => format!("**{:.2}**", mesh / etcd),
+        let ratio = match (rate(&self.mesh), rate(&self.rival)) {
+            (Some(mesh), Some(rival)) => format!("**{:.2}**", mesh / rival),
             (None, _) | (_, None) => "–".to_owned(),
         };
         let latency = |samples: &[Sample]| {
@@ -236,14 +236,14 @@ impl Row {
         format!(
             "| {} | {} | {} | {ratio} | {} | {} | {} | {} | {} | {} | {} |\n",
             self.clients,
-            format_value(rate(&self.etcd), 0),
+            format_value(rate(&self.rival), 0),
             format_value(rate(&self.mesh), 0),
             round_ratios.join(", "),
-            latency(&self.etcd),
+            latency(&self.rival),
             latency(&self.mesh),
-            cpu(&self.etcd),
+            cpu(&self.rival),
             cpu(&self.mesh),
-            rss(&self.etcd),
+            rss(&self.rival),
             rss(&self.mesh),
         )
     }
@@ -282,15 +282,16 @@ mod tests {
         let row = Row {
             kind: Kind::Put,
             clients: 64,
-            etcd: vec![sample(100.0), sample(300.0), sample(200.0)],
+            rival: vec![sample(100.0), sample(300.0), sample(200.0)],
             mesh: vec![sample(150.0), sample(300.0), sample(500.0)],
         };
         Report {
             machine: Machine {
                 cores: 2,
                 syncs_per_second: 6_000.0,
-                etcd: Some("3.4".into()),
             },
+            rival_name: "etcd",
+            rival_version: Some("etcd 3.4".into()),
             keys: 10,
             rounds: 3,
             warmup: Duration::from_secs(1),
@@ -298,11 +299,11 @@ mod tests {
             rows: vec![row],
             profile: "dist".to_owned(),
             failover: Times {
-                etcd: [1_000, 1_900, 1_200].map(Duration::from_millis).to_vec(),
+                rival: [1_000, 1_900, 1_200].map(Duration::from_millis).to_vec(),
                 mesh: [600, 500, 900].map(Duration::from_millis).to_vec(),
             },
             cli: Times {
-                etcd: Vec::new(),
+                rival: Vec::new(),
                 mesh: vec![Duration::from_millis(12)],
             },
         }

@@ -49,7 +49,7 @@ count_benchmark() {
 
 step_benchmarks() {
     local benchmark arguments
-    needs etcd litestream nginx seaweedfs sdk console chromium
+    needs released etcd litestream nginx seaweedfs sdk console chromium
     check_all_are_listed
 
     count_benchmark ends_with_table "$PROGRAMS/meshkit-bench" "${WAITING_BENCHMARK[@]}" &>"$log/$step.waiting" &
@@ -57,6 +57,9 @@ step_benchmarks() {
         read -ra arguments <<<"$benchmark"
         count_benchmark ends_with_table "$PROGRAMS/meshkit-bench" "${arguments[@]}"
     done
+
+    count_benchmark ends_with_table "$PROGRAMS/meshkit-bench" compare --release "$PROGRAMS/released" --clients 1 --rounds 1 \
+        --seconds 1 --warmup 0 --keys 1 --kills 1 --cli-runs 1
 
     # These two have one size, and fail by their exit code.
     count_benchmark limited scripts/python.sh bench/python/router_speed.py

@@ -8,26 +8,9 @@ use std::{
 use crate::{
     Error, Result, etcd,
     mesh::{self, Mesh},
-    table::Times,
 };
 
-/// Runs each side's command `runs` times, in turns. Leaves etcd out if `etcdctl` is not installed.
-pub(super) fn measure(mesh: Option<&Mesh>, etcd: Option<&etcd::Cluster>, runs: u32) -> Result<Times> {
-    let mut mesh_get = mesh.map(mesh_command);
-    let mut etcd_get = etcd.filter(|cluster| has_etcdctl(cluster)).map(etcdctl_command);
-    let mut times = Times::default();
-    for _ in 0..runs {
-        if let Some(command) = &mut mesh_get {
-            times.mesh.push(time(command)?);
-        }
-        if let Some(command) = &mut etcd_get {
-            times.etcd.push(time(command)?);
-        }
-    }
-    Ok(times)
-}
-
-fn mesh_command(mesh: &Mesh) -> Command {
+pub(super) fn mesh_command(mesh: &Mesh) -> Command {
     let processes = mesh.processes();
     let mut command = processes.programs().command("mesh");
     command
@@ -38,11 +21,11 @@ fn mesh_command(mesh: &Mesh) -> Command {
     command
 }
 
-fn has_etcdctl(cluster: &etcd::Cluster) -> bool {
+pub(super) fn has_etcdctl(cluster: &etcd::Cluster) -> bool {
     Command::new(cluster.etcdctl()).arg("--help").output().is_ok()
 }
 
-fn etcdctl_command(cluster: &etcd::Cluster) -> Command {
+pub(super) fn etcdctl_command(cluster: &etcd::Cluster) -> Command {
     let endpoints: Vec<String> = cluster.endpoints().iter().map(ToString::to_string).collect();
     let mut command = Command::new(cluster.etcdctl());
     command
@@ -57,7 +40,7 @@ fn etcdctl_command(cluster: &etcd::Cluster) -> Command {
 }
 
 /// Runs a command to its end. The harness's runner polls every 10 ms, which is too coarse here.
-fn time(command: &mut Command) -> Result<Duration> {
+pub(super) fn time(command: &mut Command) -> Result<Duration> {
     let start = Instant::now();
     let output = command.output();
     let elapsed = start.elapsed();

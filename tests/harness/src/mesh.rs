@@ -86,7 +86,18 @@ impl Mesh {
     /// # Errors
     /// As [`Mesh::start`], or the released programs are needed and missing.
     pub fn start_as(options: Options, program: &str) -> Result<Self, Error> {
-        let programs = Programs::find()?;
+        Self::start_dev(Programs::find()?, options, program)
+    }
+
+    /// Starts a mesh from the programs of another build.
+    ///
+    /// # Errors
+    /// As [`Mesh::start`].
+    pub fn start_from(programs: Programs, options: Options) -> Result<Self, Error> {
+        Self::start_dev(programs, options, NODE)
+    }
+
+    fn start_dev(programs: Programs, options: Options, program: &str) -> Result<Self, Error> {
         if program == Programs::RELEASED_NODE {
             programs.check_released()?;
         }

@@ -31,15 +31,24 @@ impl Programs {
             Some(directory) => PathBuf::from(directory),
             None => profile_directory()?,
         };
-        let found = Self { directory };
+        Self::found_in(&directory).map_err(|error| {
+            Error::new(format!(
+                "{error}. These tests drive built programs: run `cargo build --workspace` first, or name their \
+                 directory in MESHKIT_BIN_DIR"
+            ))
+        })
+    }
+
+    /// Uses the programs in `directory`.
+    ///
+    /// # Errors
+    /// A program is missing.
+    pub fn found_in(directory: &Path) -> Result<Self, Error> {
+        let found = Self::in_directory(directory);
         for program in ["meshkit-node", "mesh"] {
             let path = found.path(program);
             if !path.is_file() {
-                return Err(Error::new(format!(
-                    "{} is missing. These tests drive built programs: run `cargo build --workspace` \
-                     first, or name their directory in MESHKIT_BIN_DIR",
-                    path.display()
-                )));
+                return Err(Error::new(format!("{} is missing", path.display())));
             }
         }
         Ok(found)
