@@ -1,5 +1,6 @@
-//! Support for the running code of every layer: tasks, threads, trace spans and the simulation's switches.
+//! Support for the running code of every layer: tasks, replies, threads, trace spans and the simulation's switches.
 
 pub(crate) mod blocking;
+pub(crate) mod replies;
 pub(crate) mod task;
 pub mod traces;

@@ -12,7 +12,7 @@ use openraft::async_runtime::watch::WatchReceiver;
 use openraft::errors::{LinearizableReadError, RaftError};
 use openraft::raft::linearizable_read::LinearizerOption;
 use statemachine::Rejection;
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::consensus::mesh_lease::MeshLease;
@@ -22,6 +22,7 @@ use crate::error::Error;
 use crate::net::NetError;
 use crate::net::message::{Lane, Message};
 use crate::net::pool::Pool;
+use crate::runtime::replies::{self, reply_to_all};
 
 /// The method of confirming reads.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Hash)]
@@ -45,7 +46,7 @@ type Spacing = fn(usize) -> Duration;
 /// The loops that serve the queues of [`Reads`].
 pub(crate) type ReadRounds = [BoxFuture<'static, ()>; 3];
 
-type Waiter<T = u64> = oneshot::Sender<Result<T, Error>>;
+type Waiter<T = u64> = replies::Waiter<Result<T, Error>>;
 
 /// A read index, or the reason why the leader may not serve the mesh.
 pub(crate) type ActiveIndex = Result<u64, Rejection>;
@@ -144,7 +145,7 @@ impl Reads {
 }
 
 async fn await_round<T>(queue: &mpsc::Sender<Waiter<T>>, deadline: Instant) -> Result<T, Error> {
-    let (waiter, response) = oneshot::channel();
+    let (waiter, response) = Waiter::new();
     match queue.try_send(waiter) {
         Ok(()) => {}
         Err(mpsc::error::TrySendError::Full(_)) => {
@@ -174,7 +175,7 @@ fn spacing_under_load(waiters: usize) -> Duration {
 }
 
 /// Runs rounds one at a time. Each serves all reads that wait at its start.
-async fn run_rounds<T: Clone, F, R>(
+async fn run_rounds<T: Clone + Send + 'static, F, R>(
     mut queue: mpsc::Receiver<Waiter<T>>,
     spacing: Spacing,
     timeout: impl Fn() -> Duration,
@@ -194,9 +195,7 @@ async fn run_rounds<T: Clone, F, R>(
             Ok(outcome) => outcome,
             Err(_) => Err(Error::unavailable("no majority confirmed the leader in time")),
         };
-        for waiter in waiters {
-            waiter.send(outcome.clone()).ok();
-        }
+        reply_to_all(waiters.into_iter().map(|waiter| (waiter, outcome.clone())));
         if next > Instant::now() {
             sleep_until(next).await;
         }

@@ -5,13 +5,14 @@
 
 use std::time::Duration;
 
-use futures::{Stream, StreamExt as _};
+use futures::{Stream, StreamExt as _, stream};
 use openraft::errors::{ClientWriteError, Fatal, RaftError};
 use openraft::raft::{WriteOption, WriteResponse, WriteResult};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::mpsc;
 use tokio::time::timeout;
 
 use crate::consensus::raft::Raft;
+use crate::runtime::replies::{Waiter, reply_to_all};
 use crate::runtime::task::spawn;
 use crate::types::{Command, TypeConfig};
 
@@ -28,7 +29,7 @@ const GROUP_MAX: usize = 1024;
 
 pub(super) type Outcome = Result<WriteResponse<TypeConfig>, RaftError<TypeConfig, ClientWriteError<TypeConfig>>>;
 
-type Proposal = (Command, oneshot::Sender<Outcome>);
+type Proposal = (Command, Waiter<Outcome>);
 
 /// The queue in front of the log.
 pub(crate) struct Queue(mpsc::Sender<Proposal>);
@@ -48,8 +49,8 @@ pub(crate) fn channel(raft: Raft, capacity: usize) -> (Queue, Submitter) {
 impl Queue {
     /// Proposes a command and waits until it is applied. The caller sets the deadline.
     pub(super) async fn write(&self, command: Command) -> Outcome {
-        let (sender, outcome) = oneshot::channel();
-        self.0.send((command, sender)).await.map_err(|_| stopped())?;
+        let (caller, outcome) = Waiter::new();
+        self.0.send((command, caller)).await.map_err(|_| stopped())?;
         outcome.await.map_err(|_| stopped())?
     }
 }
@@ -80,7 +81,7 @@ impl Submitter {
                 return;
             }
             // A caller that has given up may be retrying at another node.
-            let (commands, callers): (Vec<_>, Vec<_>) = group.drain(..).filter(|(_, to)| !to.is_closed()).unzip();
+            let (commands, callers): (Vec<_>, Vec<_>) = group.drain(..).filter(|(_, to)| !to.has_given_up()).unzip();
             if commands.is_empty() {
                 continue;
             }
@@ -107,14 +108,12 @@ impl Submitter {
 
 /// Passes each result of a group to its caller.
 async fn reply(
-    mut results: impl Stream<Item = Result<WriteResult<TypeConfig>, Fatal<TypeConfig>>> + Unpin,
-    callers: Vec<oneshot::Sender<Outcome>>,
+    results: impl Stream<Item = Result<WriteResult<TypeConfig>, Fatal<TypeConfig>>> + Unpin,
+    callers: Vec<Waiter<Outcome>>,
 ) {
-    for caller in callers {
-        let Some(result) = results.next().await else { return };
-        let outcome = result.map_err(RaftError::Fatal);
-        caller
-            .send(outcome.and_then(|result| result.map_err(RaftError::APIError)))
-            .ok();
+    let outcomes = results.map(|result| result.map_err(RaftError::Fatal)?.map_err(RaftError::APIError));
+    let mut batches = stream::iter(callers).zip(outcomes).ready_chunks(GROUP_MAX);
+    while let Some(batch) = batches.next().await {
+        reply_to_all(batch);
     }
 }
