@@ -10,11 +10,14 @@ use openraft::raft::TransferLeaderRequest;
 use openraft::vote::RaftLeaderId;
 use parking_lot::Mutex;
 use statemachine::NodeId;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::consensus::raft::Raft;
+use crate::consensus::raft::{Raft, current_leader};
 use crate::consensus::recovery::Recovery;
 use crate::consensus::timing::Timing;
+use crate::net::NetError;
+use crate::net::message::Lane;
+use crate::net::pool::Pool;
 use crate::state::health::{Integrity, disqualifying_alarm};
 use crate::types::{StoredMembership, TypeConfig};
 
@@ -35,6 +38,7 @@ pub(crate) struct Campaign {
     pub recovery: Arc<Recovery>,
     pub timing: Arc<Timing>,
     pub leader_contact: Arc<LeaderContact>,
+    pool: Pool,
 }
 
 /// Tracks the last contact with a leader and this node's last vote. openraft keeps reporting a dead leader until
@@ -48,7 +52,7 @@ pub(crate) struct LeaderContact {
     vote_lock: tokio::sync::Mutex<()>,
 }
 
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, PartialEq)]
 struct ContactTimes {
     began: Instant,
     leader: Option<Instant>,
@@ -101,6 +105,10 @@ impl LeaderContact {
         self.times.lock().leader.is_some_and(|at| at.elapsed() < period)
     }
 
+    fn times(&self) -> ContactTimes {
+        *self.times.lock()
+    }
+
     /// Returns the earliest start of the next campaign, without the random delay. `None` means immediately: this node
     /// is the only voter.
     fn earliest_campaign(&self, timing: &Timing, is_alone: bool) -> Option<Instant> {
@@ -112,13 +120,20 @@ impl LeaderContact {
 }
 
 impl Campaign {
-    pub(crate) fn new(raft: Raft, soundness: Integrity, recovery: Arc<Recovery>, timing: Arc<Timing>) -> Self {
+    pub(crate) fn new(
+        raft: Raft,
+        soundness: Integrity,
+        recovery: Arc<Recovery>,
+        timing: Arc<Timing>,
+        pool: Pool,
+    ) -> Self {
         Self {
             raft,
             integrity: soundness,
             recovery,
             timing,
             leader_contact: Arc::new(LeaderContact::new()),
+            pool,
         }
     }
 
@@ -136,16 +151,50 @@ impl Campaign {
                 continue;
             };
             let from = self.leader_contact.earliest_campaign(&self.timing, others.is_empty());
-            let wait = from.map(|from| (from + delay).saturating_duration_since(Instant::now()));
-            if let Some(wait) = wait.filter(|wait| !wait.is_zero()) {
-                sleep(wait).await;
-            } else if self.may_campaign(&others) {
+            if let Some(from) = from
+                && !self.is_turn(from, delay).await
+            {
+                // A leader or a candidate may have called during the wait.
+                continue;
+            }
+            if self.may_campaign(&others) {
                 self.start_election().await;
                 delay = self.timing.campaign_delay();
             } else {
                 sleep(POLL_INTERVAL).await;
             }
         }
+    }
+
+    /// Returns true if this node has waited long enough since `from`. Otherwise it first waits for a part of `delay`.
+    ///
+    /// The first half of the delay outlasts [`Timing::vote_denial_period`]. The second half is patience with a slow
+    /// leader, and is left out if the leader cannot be connected to.
+    async fn is_turn(&self, from: Instant, delay: Duration) -> bool {
+        let (halfway, end) = (from + delay / 2, from + delay);
+        if Instant::now() < halfway {
+            sleep_until(halfway).await;
+            return false;
+        }
+        if Instant::now() >= end {
+            return true;
+        }
+
+        let before = self.leader_contact.times();
+        if self.is_leader_unreachable(end).await {
+            return self.leader_contact.times() == before;
+        }
+        sleep_until(end).await;
+        false
+    }
+
+    /// Returns true if a new connection to the leader fails before the deadline, as it does after its process has ended.
+    async fn is_leader_unreachable(&self, deadline: Instant) -> bool {
+        let Some((leader, Some(endpoint))) = current_leader(&self.raft) else {
+            return false;
+        };
+        let link = self.pool.link(leader, &endpoint, Lane::Control);
+        matches!(link.conn(deadline).await, Err(NetError::Unreachable(_)))
     }
 
     /// Runs a pre-vote, then a real vote if a majority agrees. A leader's message during the pre-vote cancels the

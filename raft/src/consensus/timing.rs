@@ -64,7 +64,7 @@ impl Timing {
     }
 
     /// Returns how long a follower denies votes after leader contact. This is longer than the lease, to allow for clock
-    /// drift, and ends before the first follower campaigns.
+    /// drift, and ends before the first follower campaigns, even after half its delay.
     pub(crate) fn vote_denial_period(&self) -> Duration {
         self.silence_timeout() + self.configured.election_timeout_min / 2
     }

@@ -63,7 +63,13 @@ impl Node {
         let raft = Raft::new(own.0, Arc::new(settings), factory, log_store.clone(), machine.clone()).await;
         let raft = raft.map_err(|e| fatal.get().unwrap_or_else(|| internal(e)))?;
 
-        let campaign = Campaign::new(raft.clone(), soundness.clone(), recovery.clone(), timing.clone());
+        let campaign = Campaign::new(
+            raft.clone(),
+            soundness.clone(),
+            recovery.clone(),
+            timing.clone(),
+            pool.clone(),
+        );
         let lead = Arc::new(LeaderRole::new(own, raft.clone(), publisher.clone(), timing.clone()));
         let (proposer, submitter) = Proposer::new(lead, boot.clock.clone(), fatal.clone(), config.proposals.clone());
         let (campaign, proposer) = (Arc::new(campaign), Arc::new(proposer));

@@ -7,6 +7,7 @@ mod cluster;
 mod compaction;
 mod deposed;
 mod durability;
+mod elections;
 mod fitness;
 mod levels;
 mod liveness;
