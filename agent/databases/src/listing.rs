@@ -78,7 +78,7 @@ impl Listing {
     }
 
     /// Returns the origin of each of the key's databases. The last of the `puts` for a file replaces it, even if it is damaged.
-    pub async fn origins(&self, store: &Store, puts: &[Put]) -> Result<BTreeMap<FileName, Origin>> {
+    pub async fn origins(&self, store: &Store, key: &KeyName, puts: &[Put]) -> Result<BTreeMap<FileName, Origin>> {
         let mut origins = BTreeMap::new();
         for put in puts {
             origins.insert(put.file.clone(), Origin::Put(put.object.clone()));
@@ -89,7 +89,7 @@ impl Listing {
             return Ok(origins);
         }
 
-        let Some((_, source)) = self.source() else {
+        let Some((id, source)) = self.source() else {
             // A key's first run marks an empty copy before it uploads anything.
             if let Some(file) = self.files().find(|file| !origins.contains_key(file)) {
                 return Err(damaged(format!("{file} has pieces, but the object `ready` is missing")));
@@ -97,22 +97,31 @@ impl Listing {
             return Ok(origins);
         };
 
-        for (file, count) in source.promised_pieces(store).await? {
-            if !origins.contains_key(&file) {
-                let pieces = source.whole_chain(&file, count)?;
-                origins.insert(file, Origin::Pieces(pieces));
+        for (file, count) in source.expected_pieces(store).await? {
+            if origins.contains_key(&file) {
+                continue;
             }
+            let mut chain = source.whole_chain(&file, count);
+            if chain.is_err() {
+                // The copy's run may have added pieces, and promised them, since this listing began.
+                let mut later = Self::read(store, key).await?;
+                chain = later.copies.remove(&id).unwrap_or_default().whole_chain(&file, count);
+            }
+            origins.insert(file, Origin::Pieces(chain?));
         }
         Ok(origins)
     }
 }
 
 impl StoredCopy {
-    /// Returns the databases of this copy, each with the number of pieces that it has at least.
-    async fn promised_pieces(&self, store: &Store) -> Result<Pieces> {
-        let mut promised = Pieces::from_iter(self.pieces.keys().map(|file| (file.clone(), 1)));
+    /// Returns the databases of this copy, each with the number of its last piece that is listed or promised.
+    async fn expected_pieces(&self, store: &Store) -> Result<Pieces> {
+        let mut expected = Pieces::new();
+        for (file, pieces) in &self.pieces {
+            expected.insert(file.clone(), pieces.keys().copied().fold(1, u64::max));
+        }
         let Some(object) = &self.marker else {
-            return Ok(promised);
+            return Ok(expected);
         };
 
         let marker: Marker = serde_json::from_slice(&store.read(object).await?)
@@ -121,19 +130,22 @@ impl StoredCopy {
             let detail = "cannot read the key's copy: a later release has written it";
             return Err(Error::invalid(detail, "upgrade `mesh`"));
         }
-        promised.extend(marker.pieces);
-        Ok(promised)
+        for (file, promised) in marker.pieces {
+            let count = expected.entry(file).or_default();
+            *count = promised.max(*count);
+        }
+        Ok(expected)
     }
 
     /// Litestream would restore a chain that lacks its end, and say nothing.
-    fn whole_chain(&self, file: &FileName, promised: u64) -> Result<Vec<ObjectMeta>> {
-        let empty = BTreeMap::new();
-        let pieces = self.pieces.get(file).unwrap_or(&empty);
-        let count = pieces.keys().copied().fold(promised, u64::max);
-        match (1..=count).find(|number| !pieces.contains_key(number)) {
-            Some(missing) => Err(damaged(format!("piece {missing} of {count} of {file} is missing"))),
-            None => Ok(pieces.values().cloned().collect()),
-        }
+    fn whole_chain(&self, file: &FileName, count: u64) -> Result<Vec<ObjectMeta>> {
+        let piece = |number| {
+            let object = self.pieces.get(file).and_then(|pieces| pieces.get(&number));
+            object
+                .cloned()
+                .ok_or_else(|| damaged(format!("piece {number} of {count} of {file} is missing")))
+        };
+        (1..=count).map(piece).collect()
     }
 }
 

@@ -123,7 +123,7 @@ pub async fn get(store: &Store, key: &KeyName, file: &FileName) -> Result<File> 
         let listing = Listing::read(store, key).await?;
         // No deletion had begun during the listing, if a later one still has the same source.
         let fetched = if is_still_source(&listing, store, key).await? {
-            fetch(&workshop, listing.origins(store, &puts).await, file).await
+            fetch(&workshop, listing.origins(store, key, &puts).await, file).await
         } else {
             Err(unavailable("the key's copy keeps changing", "try again"))
         };

@@ -105,7 +105,7 @@ impl<D: Disk> Run<D> {
 
         // An operator writes a put, and then looks for a reservation. So one of the two sides sees the other.
         self.puts = read_puts(&self.store, &self.key).await?;
-        for (file, origin) in listing.origins(&self.store, &self.puts).await? {
+        for (file, origin) in listing.origins(&self.store, &self.key, &self.puts).await? {
             self.disk.restore(file, origin).await?;
         }
         Ok(())
