@@ -119,6 +119,15 @@ def test_database_without_wal_mode_works_and_is_named(local_sites: Sites) -> Non
     assert "switching the database to WAL mode" in agent.log.read_text()
 
 
+def test_wrong_name_of_the_only_database_gets_no_write_acknowledged(local_sites: Sites) -> None:
+    agent = local_sites.start_owner("a", "--hold", "2s", habit="late")
+    process_of(agent)
+    refused = try_write(agent, "lost", query="file=other.db")
+    assert refused.status == 502
+    assert b"other.db" in refused.body
+    assert b"which --sqlite does not name" in refused.body
+
+
 def test_databases_may_appear_late_and_other_files_are_named(local_sites: Sites) -> None:
     agent = local_sites.start_owner("a", "--sqlite", "more/logs.db", "--idle", "1s", habit="late")
     process_of(agent, "unused")
@@ -255,6 +264,7 @@ def test_operator_lists_gets_and_puts_while_the_service_runs(sites: Sites, tmp_p
     assert all(item["bytes"] > 0 and item["writtenAt"].endswith("Z") for item in items)
 
     assert b"--yes" in sites.run("put", "k", imported).stderr
+    assert b"data.db will stay" in sites.run("put", "k", imported, "--sqlite", "typo.db").stderr
     sites.cli("put", "k", imported, "--yes")
     write(agent, "two")
     sites.lose_machine("a", agent)
@@ -266,9 +276,15 @@ def test_put_refuses_what_is_no_whole_database(local_sites: Sites, tmp_path: Pat
     whole = make_database(tmp_path / "whole.db", "one")
     (tmp_path / "dump.sql").write_text("CREATE TABLE notes (text);" * 10)
     (tmp_path / "cut.db").write_bytes(whole.read_bytes()[:5_000])
+    (tmp_path / "hole 100%?.db").write_bytes(whole.read_bytes()[:4_096].ljust(whole.stat().st_size, b"\0"))
     shutil.copy(whole, tmp_path / "open.db")
     with closing(sqlite3.connect(tmp_path / "open.db", isolation_level=None)) as database:
         database.executescript("PRAGMA journal_mode = WAL; INSERT INTO notes VALUES ('two', NULL)")
-        for name, cause in [("dump.sql", b"no SQLite database"), ("cut.db", b"end is missing"), ("open.db", b"`-wal`")]:
+        for name, cause in [
+            ("dump.sql", b"no SQLite database"),
+            ("cut.db", b"end is missing"),
+            ("hole 100%?.db", b"it is damaged"),
+            ("open.db", b"`-wal`"),
+        ]:
             refused = local_sites.run("put", "k", tmp_path / name, "--sqlite", "data.db")
             assert (refused.returncode, cause in refused.stderr) == (2, True), refused.stderr

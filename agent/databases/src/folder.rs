@@ -209,8 +209,19 @@ impl Disk for Folder {
         self.find_databases()
     }
 
-    fn has_databases(&self) -> bool {
-        !self.known.is_empty() || self.files.lock().iter().any(|file| self.path_of(file).exists())
+    fn has_databases(&self) -> Result<bool> {
+        let files = self.files.lock().clone();
+        if !self.known.is_empty() || files.iter().any(|file| self.path_of(file).exists()) {
+            return Ok(true);
+        }
+
+        match advice::find_stray_database(&self.path, &files) {
+            Some(name) => Err(unavailable(
+                format!("the service keeps its data in {name:?}, which --sqlite does not name"),
+                "give --sqlite the database's path inside {dir}",
+            )),
+            None => Ok(false),
+        }
     }
 
     async fn upload_whole(&mut self, folder: &object_store::path::Path) -> Result<Option<Pieces>> {
@@ -267,12 +278,15 @@ impl Disk for Folder {
     }
 }
 
+/// A folder without any of these databases has no stamp, because the service may be writing to another file.
 fn read_stamp(folder: &Path, files: &BTreeSet<FileName>) -> Option<Stamp> {
     let mut stamp = Stamp::new();
+    let mut has_database = false;
     for file in files {
         let path = folder.join(file.as_str());
         match fs::metadata(&path) {
             Ok(found) => {
+                has_database = true;
                 stamp.extend(found.ino().to_be_bytes());
                 stamp.extend(WalIndex::read(&path)?.0);
             }
@@ -280,7 +294,7 @@ fn read_stamp(folder: &Path, files: &BTreeSet<FileName>) -> Option<Stamp> {
             Err(_) => return None,
         }
     }
-    Some(stamp)
+    has_database.then_some(stamp)
 }
 
 fn size_of_file(path: &Path) -> u64 {

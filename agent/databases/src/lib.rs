@@ -4,7 +4,7 @@
 //! back until its commits are stored. `folder` is the local side, and lets `litestream` copy and restore.
 //! `layout` names the objects of a `store`, and [`operator`] has the work of `mesh databases`.
 //!
-//! This crate must not read or write SQLite's pages, and knows of the mesh only a [`Claim`].
+//! This crate must never open a service's database with SQLite, and knows of the mesh only a [`Claim`].
 
 mod address;
 mod errors;

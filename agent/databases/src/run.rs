@@ -41,8 +41,8 @@ pub type Claim = Arc<dyn Fn() -> bool + Send + Sync>;
 pub(crate) trait Disk {
     async fn restore(&mut self, file: FileName, origin: Origin) -> Result<()>;
 
-    /// Returns false until the service has created a database.
-    fn has_databases(&self) -> bool;
+    /// Returns false until the service has created a database. Fails if it has created only one that would get lost.
+    fn has_databases(&self) -> Result<bool>;
 
     /// Uploads all databases to a new folder of the store. Returns `None` if a write has spoiled that copy.
     async fn upload_whole(&mut self, folder: &Path) -> Result<Option<Pieces>>;
@@ -136,7 +136,7 @@ impl<D: Disk> Run<D> {
             }
         }
 
-        if self.disk.has_databases() {
+        if self.disk.has_databases()? {
             self.begin_copy().await?;
         }
         Ok(())

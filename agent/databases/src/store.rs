@@ -28,6 +28,13 @@ const CHUNK_BYTES: usize = 1 << 20;
 /// Some servers delete the objects of one call one by one, and a longer call would miss its deadline.
 const DELETIONS_AT_ONCE: usize = 20;
 const HINT: &str = "check the store's URL and credentials, and that its server runs";
+const HINTS_BY_CAUSE: [(&str, &str); 2] = [
+    ("NoSuchBucket", "create the bucket, or correct its name in --store"),
+    (
+        "403 Forbidden",
+        "check AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and that they may use the bucket",
+    ),
+];
 
 /// Returns the time that a call may take, if it transfers this much.
 pub(crate) fn time_for(bytes: u64) -> Duration {
@@ -166,7 +173,12 @@ async fn call<T>(action: &str, bytes: u64, work: impl Future<Output = object_sto
 }
 
 fn failure(action: &str, error: &(dyn StdError + 'static)) -> Error {
-    unavailable(format!("cannot {action} the store: {}", cause(error)), HINT)
+    let cause = cause(error);
+    let known = HINTS_BY_CAUSE.iter().find(|(sign, _)| cause.contains(sign));
+    unavailable(
+        format!("cannot {action} the store: {cause}"),
+        known.map_or(HINT, |(_, hint)| hint),
+    )
 }
 
 /// Returns the innermost cause. Of a response it keeps the status and S3's code, because the rest can repeat a credential.
@@ -197,5 +209,6 @@ mod tests {
         let body = "<?xml?><Error><Code>InvalidAccessKeyId</Code><AWSAccessKeyId>AKIA1</AWSAccessKeyId></Error>";
         let error = io::Error::other(format!("Server returned non-2xx status code: 403 Forbidden: {body}"));
         assert_eq!(cause(&error), "it responded with 403 Forbidden (InvalidAccessKeyId)");
+        assert!(failure("list", &error).hint().contains("AWS_ACCESS_KEY_ID"));
     }
 }

@@ -39,7 +39,7 @@ pub struct StoreArgs {
 /// The arguments that name one database.
 #[derive(Debug, clap::Args)]
 pub struct DatabaseArgs {
-    /// The key, as clients write it
+    /// The key, as clients write it. A key from a host name is in lower case
     #[arg(id = "database_key", value_name = "KEY", value_parser = key_name)]
     key: KeyName,
     /// The database, as the agents' --sqlite names it [default: the key's only one]

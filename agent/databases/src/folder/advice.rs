@@ -36,13 +36,8 @@ impl Advice {
     }
 
     pub fn warn_of_strays(&self, key: &KeyName, folder: &Path, files: &BTreeSet<FileName>) {
-        let follows_key = |name: &str| {
-            let database = COMPANIONS.iter().find_map(|ending| name.strip_suffix(ending));
-            files.iter().any(|file| file.as_str() == database.unwrap_or(name))
-        };
-
-        for name in list_files(folder) {
-            if !follows_key(&name) && self.is_new(format!("stray {name}")) {
+        for name in list_strays(folder, files) {
+            if self.is_new(format!("stray {name}")) {
                 tracing::warn!(
                     key = key.as_str(),
                     file = name,
@@ -52,6 +47,25 @@ impl Advice {
             }
         }
     }
+}
+
+/// Returns the name of a SQLite database that does not follow the key.
+pub(super) fn find_stray_database(folder: &Path, files: &BTreeSet<FileName>) -> Option<String> {
+    let mut strays = list_strays(folder, files).into_iter();
+    strays.find(|name| {
+        // Opening a named pipe would block.
+        let path = folder.join(name);
+        path.is_file() && Header::read(&path).is_some()
+    })
+}
+
+/// Returns the files that do not follow the key. SQLite's own files count as part of their database.
+fn list_strays(folder: &Path, files: &BTreeSet<FileName>) -> Vec<String> {
+    let mut names = list_files(folder);
+    names.retain(|name| {
+        COMPANIONS.iter().all(|ending| !name.ends_with(ending)) && files.iter().all(|file| file.as_str() != name)
+    });
+    names
 }
 
 /// Returns the relative paths of the files in a folder and below it.

@@ -4,10 +4,13 @@ use std::{
     env,
     fs::{self, File},
     io,
+    os::unix::ffi::OsStrExt as _,
     path::{Path, PathBuf},
 };
 
 use api_client::{Error, Result};
+use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
+use rusqlite::{Connection, ErrorCode, OpenFlags};
 
 use crate::{
     home::Home,
@@ -51,6 +54,10 @@ impl LocalDatabase {
                 "name the database itself, and no dump or archive of it",
             )),
             Some(header) if size_of(&database.path) < header.bytes() => Err(refuse("its end is missing", copy_it)),
+            Some(_) if is_damaged(&database.path) => Err(refuse(
+                "it is damaged",
+                "`sqlite3 FILE 'PRAGMA quick_check'` shows the damage, and `.recover` may save its content",
+            )),
             Some(_) => Ok(database),
         }
     }
@@ -66,5 +73,22 @@ impl LocalDatabase {
 
     pub(super) fn path(&self) -> &Path {
         &self.path
+    }
+}
+
+/// Lets SQLite check the pages. A database that needs an extension of its service cannot be checked, and passes.
+fn is_damaged(database: &Path) -> bool {
+    // Without `immutable`, SQLite would leave a WAL and its index beside the file.
+    let path = percent_encode(database.as_os_str().as_bytes(), NON_ALPHANUMERIC);
+    let flags = OpenFlags::SQLITE_OPEN_READ_ONLY | OpenFlags::SQLITE_OPEN_URI;
+    let verdict = Connection::open_with_flags(format!("file:{path}?immutable=1"), flags)
+        .and_then(|connection| connection.query_row("PRAGMA quick_check(1)", [], |row| row.get::<_, String>(0)));
+    match verdict {
+        // Other findings are rows that break a constraint, with which a service can live.
+        Ok(finding) => finding.starts_with("***"),
+        Err(error) => matches!(
+            error.sqlite_error_code(),
+            Some(ErrorCode::DatabaseCorrupt | ErrorCode::NotADatabase)
+        ),
     }
 }

@@ -175,8 +175,8 @@ impl Disk for SetDisk {
         Ok(())
     }
 
-    fn has_databases(&self) -> bool {
-        true
+    fn has_databases(&self) -> Result<bool> {
+        Ok(true)
     }
 
     async fn upload_whole(&mut self, folder: &Path) -> Result<Option<Pieces>> {

@@ -107,7 +107,7 @@ impl KeyRefusal {
             }
             Self::Absent => (StatusCode::NOT_FOUND, Cause::Client.with("the key does not exist")),
             Self::Failed(why) => {
-                let detail = format!("the key's process keeps failing, so its next start is delayed: {why}");
+                let detail = format!("the key has failed, so its next start is delayed: {why}");
                 (unavailable, Cause::ServiceDown.with(detail))
             }
             Self::NoRoom => {

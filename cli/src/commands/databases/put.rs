@@ -25,7 +25,7 @@ pub struct Args {
     /// A SQLite database that no program has open; `-` is standard input
     #[arg(value_parser = crate::values::path())]
     file: PathBuf,
-    /// Replace the key's present database without asking
+    /// Do not ask, even if the key has a database
     #[arg(long, short)]
     yes: bool,
 }
@@ -49,6 +49,9 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     let described = format!("{name} of {}", sanitize(&key_text(key)));
     if stored.contains(&name) {
         let question = format!("Replace {described}? Its present content will be deleted.");
+        prompt::confirm_without_preview(app, args.yes, &question).await?;
+    } else if let Some(other) = stored.first() {
+        let question = format!("Add {described} as a further database? The key's {other} will stay as it is.");
         prompt::confirm_without_preview(app, args.yes, &question).await?;
     }
 
