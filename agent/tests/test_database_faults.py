@@ -261,7 +261,9 @@ def change_a_byte(path: Path) -> None:
         ("ready", 0, cut_in_half),
     ],
 )
-def test_damaged_copy_fails_only_its_key_until_a_put(local_sites: Sites, pattern, index, damage) -> None:
+def test_damaged_copy_fails_only_its_key_until_a_put(
+    local_sites: Sites, pattern: str, index: int, damage: Callable[[Path], object]
+) -> None:
     agent = local_sites.start_owner("a", "--idle", "2s")
     for text in ("one", "two", "three"):
         write(agent, text, query="padding=3000")

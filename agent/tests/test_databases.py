@@ -30,7 +30,9 @@ pytestmark = [needs("litestream"), needs("seaweedfs")]
 
 
 @pytest.mark.parametrize("kind", ["sites", "local_sites"])
-def test_database_follows_its_key_through_a_move_a_stop_and_a_lost_machine(request, kind: str) -> None:
+def test_database_follows_its_key_through_a_move_a_stop_and_a_lost_machine(
+    request: pytest.FixtureRequest, kind: str
+) -> None:
     sites: Sites = request.getfixturevalue(kind)
     first = sites.start_owner("a")
     second, third = sites.start("b"), sites.start("c")
@@ -184,6 +186,7 @@ def test_store_behind_tls_is_trusted_by_its_authority(sites: Sites) -> None:
     folder = sites.service.mesh.data_dir
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     tls.load_cert_chain(folder / "dev-1/node-1/node.crt", folder / "dev-1/node-1/node.key")
+    assert sites.s3_port
     with closing(Front(sites.s3_port, tls)) as front:
         url = sites.url_at(front.server_address[1]).replace("http:", "https:")
         sites.service.prefix.append(f"AWS_CA_BUNDLE={folder / 'ca.crt'}")

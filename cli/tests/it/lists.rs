@@ -1,6 +1,9 @@
 //! Notes on lists that are cut or empty, and tables on a narrow terminal.
 
-use std::process::{Command, Stdio};
+use std::{
+    path::Path,
+    process::{Command, Stdio},
+};
 
 use meshkit_cli::{Streams, output::is_unsafe};
 use proto::v1::{
@@ -8,6 +11,7 @@ use proto::v1::{
     ListShardHistoryResponse, ShardChange, SimulateShardsResponse,
 };
 use serde_json::{Value, json};
+use tempfile::TempDir;
 
 use crate::{
     Buffer,
@@ -209,14 +213,26 @@ fn filled(message: &str, depth: u32) -> Value {
     members.into()
 }
 
+/// Returns a store with one database, whose key is long and has an invisible character.
+fn store_with_an_odd_key() -> TempDir {
+    let store = tempfile::tempdir().unwrap();
+    let key = agent_databases::KeyName::of(format!("a \u{202e} {}", "long".repeat(20)).as_bytes()).unwrap();
+    let folder = store.path().join("puts").join(key.as_str()).join("0000000001-0");
+    std::fs::create_dir_all(&folder).unwrap();
+    std::fs::write(folder.join("data.db"), "content").unwrap();
+    store
+}
+
 /// Returns every command line that only shows something.
-fn reading_commands(command: &clap::Command, line: &str) -> Vec<String> {
+fn reading_commands(command: &clap::Command, line: &str, store: &Path) -> Vec<String> {
     if command.has_subcommands() {
-        let inner = |inner: &clap::Command| reading_commands(inner, &format!("{line} {}", inner.get_name()));
+        let inner = |inner: &clap::Command| reading_commands(inner, &format!("{line} {}", inner.get_name()), store);
         return command.get_subcommands().flat_map(inner).collect();
     }
     let arguments = match (line, command.get_name()) {
         ("mesh shards get" | "mesh shards history", _) => "orders/1",
+        ("mesh databases list", _) => &format!("--store file://{}", store.display()),
+        ("mesh databases get", _) => return Vec::new(),
         (_, "locate") => "orders key",
         ("mesh shards diff", _) => "--from 1",
         (_, "simulate") => "--namespace orders",
@@ -240,7 +256,9 @@ async fn every_table_fits_80_columns_and_no_format_prints_invisible_characters()
         }
     }
     let endpoint = format!("http://{}", node.serve().await);
-    let (lines, mut faults) = (reading_commands(&meshkit_cli::command(), "mesh"), Vec::new());
+    let store = store_with_an_odd_key();
+    let lines = reading_commands(&meshkit_cli::command(), "mesh", store.path());
+    let mut faults = Vec::new();
     assert!(lines.len() >= 30, "{lines:?}");
     for (line, format) in lines.iter().flat_map(|line| FORMATS.map(|format| (line, format))) {
         let (out, err) = (Buffer::default(), Buffer::default());
@@ -253,6 +271,7 @@ async fn every_table_fits_80_columns_and_no_format_prints_invisible_characters()
         if format == "table" && out.is_empty() {
             faults.push(format!("{line} shows nothing: {err}"));
         }
+        assert!(!out.contains("has no databases"), "the store's layout has changed");
         // The lines of a table have a gap or an indent. The terminal wraps sentences itself.
         let is_too_wide = |row: &&str| format == "table" && row.contains("  ") && row.chars().count() > 80;
         let raw = out.lines().chain(err.lines()).filter(|row| row.chars().any(is_unsafe));

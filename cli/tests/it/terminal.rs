@@ -384,8 +384,10 @@ fn table_lists_every_prompting_command() {
     assert_eq!(found, known.map(str::to_owned).collect());
 
     // `plan` and `rollback` store a plan before they ask; `rebalance::flows` tests their prompt.
+    // `databases release` calls no node; `agent/tests/test_databases.py` tests that it needs consent.
     let lines = COMMANDS.iter().map(|command| command.line).chain([
         "apply",
+        "databases release",
         "shards rebalance plan",
         "shards rebalance rollback",
     ]);

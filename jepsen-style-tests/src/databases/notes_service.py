@@ -72,7 +72,7 @@ class Handler(BaseHTTPRequestHandler):
     def respond(self, status: int, body: str) -> None:
         self.wfile.write(f"HTTP/1.1 {status} \r\nContent-Length: {len(body)}\r\n\r\n{body}".encode())
 
-    do_GET = do_POST = serve  # noqa: N815
+    do_GET = do_POST = serve
 
 
 ThreadingHTTPServer.request_queue_size = 1024
