@@ -158,6 +158,9 @@ fn full_leader_hands_over_only_once_another_node_can_lead() {
     let full = leads_on_small_disk(&mut mesh);
     let others: Vec<u64> = mesh.ids().into_iter().filter(|node| *node != full).collect();
     let (wiped, down) = (others[0], others[1]);
+    // Filling the whole disk could outlast the rebuild, so most of it is filled first.
+    let data = mesh.node(full).unwrap().data.clone();
+    fill(&data, "EARLY-FILLER", SOFT * 4);
     mesh.kill(wiped).unwrap();
     fs::remove_dir_all(&mesh.node(wiped).unwrap().data).unwrap();
     mesh.kill(down).unwrap();
@@ -169,7 +172,6 @@ fn full_leader_hands_over_only_once_another_node_can_lead() {
     })
     .unwrap();
 
-    let data = mesh.node(full).unwrap().data.clone();
     let filler = fill(&data, "FILLER", SOFT / 2);
     let log = mesh.node(full).unwrap().log.clone();
     let mut said = String::new();
