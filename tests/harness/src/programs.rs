@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
+use crate::error::Doing as _;
 use crate::{Error, Output, process};
 
 /// The directory with `meshkit-node` and `mesh`.
@@ -44,7 +45,9 @@ impl Programs {
     /// # Errors
     /// A program is missing.
     pub fn found_in(directory: &Path) -> Result<Self, Error> {
-        let found = Self::in_directory(directory);
+        // The programs run in other working directories.
+        let absolute = std::path::absolute(directory).doing(directory.display())?;
+        let found = Self::in_directory(&absolute);
         for program in ["meshkit-node", "mesh"] {
             let path = found.path(program);
             if !path.is_file() {
