@@ -84,7 +84,8 @@ pub fn markdown(rival_name: &str, figures: &[Figure]) -> String {
         } else {
             "lower"
         };
-        let (rival, mesh) = (cell(figure.rival), cell(figure.mesh));
+        let rival = cell(figure.rival);
+        let mesh = cell(figure.mesh);
         let _ = writeln!(text, "| {} | {rival} | {mesh} | {ratio} | {better} |", figure.name);
     }
     text

@@ -214,7 +214,8 @@ impl Daemon {
 
     /// Makes Litestream take its read lock on a database of this size, and write the first piece to the local disk.
     ///
-    /// That lock ends with the deadline of the request that takes it. Only a sync that does not wait has none.
+    /// Litestream drops that lock when the deadline of the request that took it ends. So this request does not wait for
+    /// the upload, because a request that waits always has a deadline.
     pub async fn open(&self, database: &Path, bytes: u64) -> std::result::Result<(), String> {
         let request = json!({"path": database.to_string_lossy()});
         self.call(&request, bytes).await.map(drop)

@@ -1,7 +1,9 @@
 //! The rules by which one run of a key takes its databases from the store, and keeps them there.
 //!
 //! An unchanged program checks no fencing token, so a run that has lost the key may still upload, at any later time.
-//! That does no harm, because each run writes only below its own number. To *check* is to ask whether the claim still holds.
+//! That does no harm, because each run has a number, and writes only into the folder of that number.
+//!
+//! In these rules, a *check* asks whether this agent still owns the key.
 //!
 //! 1. List the key's copies. The *source* is the highest one that is marked ready. The run's number is above all others.
 //! 2. Reserve that number, and then check. Every later owner now takes a higher number.

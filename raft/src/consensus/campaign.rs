@@ -171,7 +171,8 @@ impl Campaign {
     /// The first half of the delay outlasts [`Timing::vote_denial_period`]. The second half is patience with a slow
     /// leader, and is left out if the leader cannot be connected to.
     async fn is_turn(&self, from: Instant, delay: Duration) -> bool {
-        let (halfway, end) = (from + delay / 2, from + delay);
+        let halfway = from + delay / 2;
+        let end = from + delay;
         if Instant::now() < halfway {
             sleep_until(halfway).await;
             return false;
