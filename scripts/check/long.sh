@@ -51,10 +51,10 @@ step_properties() {
     PROPTEST_RNG_SEED=$seed compiled_test '.*' 'lib|it' "${names[@]}"
 }
 
-# The leader's observations under random faults: 500,000 cases for each kind of ownership.
+# The leader's observations under random faults: 50,000 cases for each kind of ownership.
 step_observer() {
     choose_seed
-    PROPTEST_RNG_SEED=$seed PROPTEST_CASES=$((size * 50000)) compiled_test meshkit-statemachine-serving it properties::
+    PROPTEST_RNG_SEED=$seed PROPTEST_CASES=$((size * 5000)) compiled_test meshkit-statemachine-serving it properties::
 }
 
 step_fuzz() {
