@@ -275,6 +275,21 @@ def test_operator_lists_gets_and_puts_while_the_service_runs(sites: Sites, tmp_p
     assert sites.run("get", "unknown", tmp_path / "unknown.db").returncode == 1
 
 
+def test_put_points_out_a_new_key_and_an_unusual_name(local_sites: Sites, tmp_path: Path) -> None:
+    imported = make_database(tmp_path / "old.db", "imported")
+    agent = local_sites.start_owner("a")
+    write(agent, "one")
+
+    mistyped = local_sites.run("put", "new", imported, "--sqlite", "dta.db")
+    assert mistyped.returncode != 0
+    assert b"Other keys have data.db instead" in mistyped.stderr
+    assert "dta.db" not in local_sites.cli("list")
+
+    assert "created the key new" in local_sites.cli("put", "new", imported, "--sqlite", "data.db")
+    assert notes(agent, "new") == ["imported"]
+    assert "created" not in local_sites.cli("put", "new", imported, "--yes")
+
+
 def test_put_refuses_what_is_no_whole_database(local_sites: Sites, tmp_path: Path) -> None:
     whole = make_database(tmp_path / "whole.db", "one")
     (tmp_path / "dump.sql").write_text("CREATE TABLE notes (text);" * 10)

@@ -3,7 +3,7 @@
 mod local_database;
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     fs::{self, File},
     pin::pin,
     sync::Arc,
@@ -11,7 +11,7 @@ use std::{
 };
 
 use api_client::Result;
-use futures::TryStreamExt as _;
+use futures::{StreamExt as _, TryStreamExt as _};
 use object_store::ObjectMeta;
 use tokio::time::sleep;
 
@@ -20,7 +20,7 @@ use crate::{
     errors::{not_found, on_disk, unavailable},
     folder::{Advice, Workshop},
     home::Home,
-    layout::{self, KEYS, PUTS},
+    layout::{self, KEYS, PUTS, Role},
     listing::{Listing, Origin, read_puts},
     litestream::Litestream,
     names::{FileName, KeyName},
@@ -32,6 +32,8 @@ use crate::{
 /// A running key replaces its copy from time to time, and deletes the one that a reader has chosen.
 const FETCHES_MAX: usize = 10;
 const LOOK_FOR_PUT_EVERY: Duration = Duration::from_millis(250);
+/// One page of an S3 listing, so that a put costs no more in a store with many keys.
+const SAMPLE_OBJECTS: usize = 1_000;
 
 /// One database of one key.
 pub struct StoredDatabase {
@@ -102,6 +104,21 @@ pub async fn files_of(store: &Store, key: &KeyName) -> Result<Vec<FileName>> {
     files.sort();
     files.dedup();
     Ok(files)
+}
+
+/// Returns the names under which agents have stored databases, judged by a sample of the keys.
+///
+/// # Errors
+/// The store fails.
+pub async fn usual_files(store: &Store) -> Result<Vec<FileName>> {
+    let mut files = BTreeSet::new();
+    let mut objects = pin!(store.walk(&KEYS.into()).take(SAMPLE_OBJECTS));
+    while let Some(object) = objects.try_next().await? {
+        if let Some((_, _, Role::Piece(file, _))) = layout::read_key_object(&object.location) {
+            files.insert(file);
+        }
+    }
+    Ok(Vec::from_iter(files))
 }
 
 /// Restores a key's database with every write that was acknowledged before this call. Returns an open, nameless file.

@@ -70,12 +70,15 @@ impl DatabaseArgs {
         if self.sqlite.is_some() || stored.len() <= 1 {
             return Ok(self.sqlite.as_ref().or(stored.first()).cloned());
         }
-        let names = Vec::from_iter(stored.iter().map(FileName::as_str)).join(", ");
         Err(Failure::usage(
-            format!("the key has several databases: {names}"),
+            format!("the key has several databases: {}", list_names(stored)),
             "choose one with --sqlite",
         ))
     }
+}
+
+fn list_names(files: &[FileName]) -> String {
+    Vec::from_iter(files.iter().map(FileName::as_str)).join(", ")
 }
 
 fn key_text(key: &KeyName) -> String {

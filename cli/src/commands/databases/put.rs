@@ -3,14 +3,14 @@
 use std::{io, path::PathBuf, time::Duration};
 
 use agent_databases::{
-    Store,
+    FileName, Store,
     operator::{self, LocalDatabase},
 };
 use api_client::Error;
 use api_input::standard::is_input;
 use tokio::time::timeout;
 
-use super::{DatabaseArgs, Subject, key_text, show};
+use super::{DatabaseArgs, Subject, key_text, list_names, show};
 use crate::{app::App, failure::Failure, output::sanitize, progress, prompt};
 
 /// The owner looks every few seconds, then stops the key's process, and starts the next.
@@ -46,12 +46,8 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         let hint = "add --sqlite NAME, with the name that the agents' --sqlite has";
         Failure::usage("cannot tell the database's name, because the key has none yet", hint)
     })?;
-    let described = format!("{name} of {}", sanitize(&key_text(key)));
-    if stored.contains(&name) {
-        let question = format!("Replace {described}? Its present content will be deleted.");
-        prompt::confirm_without_preview(app, args.yes, &question).await?;
-    } else if let Some(other) = stored.first() {
-        let question = format!("Add {described} as a further database? The key's {other} will stay as it is.");
+    let shown_key = sanitize(&key_text(key)).into_owned();
+    if let Some(question) = question(&store, &shown_key, &name, &stored).await? {
         prompt::confirm_without_preview(app, args.yes, &question).await?;
     }
 
@@ -71,14 +67,38 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         })?;
     }
 
+    let text = if stored.is_empty() {
+        format!("created the key {shown_key} with the database {name}\n")
+    } else {
+        format!("put {name} of {shown_key} in: the key's next request gets it\n")
+    };
     let subject = Subject {
         key: key_text(key),
         database: name,
     };
-    show(
-        app,
-        &subject,
-        &subject.qualified_name(),
-        &format!("put {described} in: the key's next request gets it\n"),
-    )
+    show(app, &subject, &subject.qualified_name(), &text)
+}
+
+/// Returns what to ask before a put that deletes data, or whose `name` may be mistyped. `stored` has the key's databases.
+async fn question(store: &Store, key: &str, name: &FileName, stored: &[FileName]) -> Result<Option<String>, Failure> {
+    if stored.contains(name) {
+        return Ok(Some(format!(
+            "Replace {name} of {key}? Its present content will be deleted."
+        )));
+    }
+    if let Some(other) = stored.first() {
+        return Ok(Some(format!(
+            "Add {name} of {key} as a further database? The key's {other} will stay as it is."
+        )));
+    }
+
+    // The service would ignore a database under another name, and so start the new key empty.
+    let usual = operator::usual_files(store).await?;
+    if usual.is_empty() || usual.contains(name) {
+        return Ok(None);
+    }
+    let usual = list_names(&usual);
+    Ok(Some(format!(
+        "Create the key {key} with {name}? Other keys have {usual} instead."
+    )))
 }
