@@ -288,6 +288,7 @@ def test_put_points_out_a_new_key_and_an_unusual_name(local_sites: Sites, tmp_pa
     assert "created the key new" in local_sites.cli("put", "new", imported, "--sqlite", "data.db")
     assert notes(agent, "new") == ["imported"]
     assert "created" not in local_sites.cli("put", "new", imported, "--yes")
+    assert b"in as `acme`" in local_sites.run("put", "Acme", imported, "--sqlite", "data.db").stderr
 
 
 def test_put_refuses_what_is_no_whole_database(local_sites: Sites, tmp_path: Path) -> None:

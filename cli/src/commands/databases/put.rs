@@ -68,6 +68,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
     }
 
     let text = if stored.is_empty() {
+        note_upper_case(app, &shown_key)?;
         format!("created the key {shown_key} with the database {name}\n")
     } else {
         format!("put {name} of {shown_key} in: the key's next request gets it\n")
@@ -101,4 +102,15 @@ async fn question(store: &Store, key: &str, name: &FileName, stored: &[FileName]
     Ok(Some(format!(
         "Create the key {key} with {name}? Other keys have {usual} instead."
     )))
+}
+
+/// The store does not know where the namespace takes its keys from, so this can only be a note.
+fn note_upper_case(app: &mut App<'_>, key: &str) -> Result<(), Failure> {
+    let lower = key.to_ascii_lowercase();
+    if lower != key {
+        app.print_note(&format!(
+            "if the service's keys come from host names, no request reaches `{key}`: put the database in as `{lower}`"
+        ))?;
+    }
+    Ok(())
 }
