@@ -303,7 +303,7 @@ fn size_of_file(path: &Path) -> u64 {
 
 fn explain(file: &FileName, why: &str) -> Error {
     let hint = if why.contains("locked") || why.contains("enable wal") {
-        "let the service use `PRAGMA journal_mode = WAL`, and no exclusive locking mode"
+        "let the service use `PRAGMA journal_mode = WAL`, short write transactions and no exclusive locking mode"
     } else {
         ""
     };

@@ -195,7 +195,7 @@ impl KeyDatabases {
     /// Stores the last commits within a time. Call it after the process has exited.
     ///
     /// # Errors
-    /// They are not stored. The folder is then kept, and the error names its place.
+    /// They may not be stored. The folder is then kept, and the error names its place.
     pub async fn finish(mut self, within: Duration) -> Result<()> {
         if self.has_served {
             self.syncer.run.disk.stray_search()();
@@ -237,13 +237,13 @@ impl KeyDatabases {
             fs::rename(folder, kept)
         });
         let place = match moved.await {
-            Ok(()) => format!("They are kept in {}", kept.display()),
-            Err(_) => "They could not be kept".to_owned(),
+            Ok(()) => format!("What was left of its folder is in {}", kept.display()),
+            Err(_) => "Its folder could not be kept".to_owned(),
         };
         let why = error.detail();
         unavailable(
-            format!("a key's last commits, which no client has seen, were not stored: {why}. {place}"),
-            "",
+            format!("a key's last commits may not be stored, but no acknowledged write is lost: {why}. {place}"),
+            error.hint(),
         )
     }
 }

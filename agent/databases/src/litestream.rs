@@ -238,7 +238,9 @@ impl Daemon {
         match response.map_err(|_| format!("the upload has not ended within {limit:?}"))? {
             Ok(SyncResponse::Synced(position)) => Ok(position),
             Ok(SyncResponse::Failed { error }) => Err(error),
-            Err(error) => Err(format!("Litestream has ended: {error}")),
+            Err(error) => Err(format!(
+                "Litestream has ended, and the next sync starts another (its local socket: {error})"
+            )),
         }
     }
 
