@@ -4,7 +4,7 @@
 //! a shard, and it reports that wait itself.
 
 use statemachine::{
-    PeerId,
+    MeshState, PeerId,
     record::{Cause, Health, Namespace, Observation, Ownership, Peer},
 };
 
@@ -19,6 +19,16 @@ pub(crate) fn needs_lease(namespace: &Namespace) -> bool {
 
 fn wants_lease(peer: &Peer) -> bool {
     matches!(peer.health, Health::Alive | Health::Suspect) || peer.is_starting()
+}
+
+/// Returns true if a namespace has a peer that serves only with a lease.
+fn depends_on_leases(mesh: &MeshState, namespace: &Namespace) -> bool {
+    needs_lease(namespace) && mesh.uses_heartbeats() && mesh.peers_allowed_in(namespace).any(wants_lease)
+}
+
+/// Returns true while a pause of leases keeps the shards of a namespace from starting.
+pub(crate) fn is_paused(input: &Input<'_>, namespace: &Namespace) -> bool {
+    input.leases.of_name(namespace.service_name()).is_paused() && depends_on_leases(input.mesh, namespace)
 }
 
 /// Adds the proof that silent owners have no lease any more.
@@ -43,18 +53,7 @@ pub(crate) fn read_namespace(input: &Input<'_>, namespace: &Namespace, entries: 
         entries.add(namespace, Observation::new(Cause::RolledBack, now_ms));
     }
 
-    let leases_ended_ms = input.interruption.and_then(|one| one.leases_ended_ms);
-    let is_paused = input.leases.of_name(service).is_paused();
-    let lacks_leases = is_paused || leases_ended_ms.is_some();
-    if !(lacks_leases
-        && needs_lease(namespace)
-        && mesh.uses_heartbeats()
-        && mesh.peers_allowed_in(namespace).any(wants_lease))
-    {
-        return;
-    }
-
-    if is_paused {
+    if is_paused(input, namespace) {
         for (owner, is_certain) in paused_owners(input, namespace) {
             let entry = Observation {
                 owner: owner.cloned(),
@@ -65,7 +64,9 @@ pub(crate) fn read_namespace(input: &Input<'_>, namespace: &Namespace, entries: 
         }
     }
     // Owners report their lost leases too, but only if they survive, and only since release 0.4.0.
-    if let Some(since_ms) = leases_ended_ms {
+    if let Some(since_ms) = input.interruption.and_then(|one| one.leases_ended_ms)
+        && depends_on_leases(mesh, namespace)
+    {
         let entry = Observation {
             until_ms: Some(now_ms),
             ..Observation::new(Cause::ControlPlaneDown, since_ms)

@@ -5,7 +5,7 @@
 //! which ADR 0039 explains:
 //!
 //! 1. Served needs a fresh heartbeat (`silence`), and a long outage ends only with evidence (`tracks`).
-//! 2. Unserved needs a proof, and lasts as long as the proof (`facts`, `reported`, `complaints`, `leases`).
+//! 2. Unserved needs a proof, and lasts as long as the proof (`facts`, `reported`, `complaints`, `leases`, `stranded`).
 //! 3. A change of leader is one unwatched period for the whole mesh (`period`).
 //! 4. The requests of clients are counted as they ended (`traffic`).
 //!
@@ -26,6 +26,7 @@ mod reported;
 mod sightings;
 mod silence;
 mod stored;
+mod stranded;
 mod tracks;
 mod traffic;
 

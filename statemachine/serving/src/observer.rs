@@ -22,6 +22,7 @@ use crate::{
     sightings::{evidence_of, sight},
     silence::{self, is_confirmed, is_fresh, lacks},
     stored::{WritePace, to_store},
+    stranded::Stranded,
     tracks::{Sighting, Tracks, is_relapse, remember},
     traffic::Meters,
 };
@@ -39,6 +40,7 @@ struct Memory {
     tracks: Tracks,
     /// The repeated failures of the last pass. They are results, so the next pass does not judge by them.
     relapses: Vec<Observation>,
+    stranded: Stranded,
     pace: WritePace,
 }
 
@@ -162,6 +164,7 @@ impl Observer {
         let shift = |time_ms: &mut u64| *time_ms = time_ms.saturating_add(now.wall_ms).saturating_sub(expected_ms);
         for memory in self.namespaces.values_mut() {
             memory.tracks.shift(shift);
+            memory.stranded.shift(shift);
         }
         for entry in self.live.observed.values_mut().flat_map(|one| &mut one.entries) {
             shift(&mut entry.since_ms);
@@ -284,6 +287,7 @@ impl Observer {
         leases::read_expired(input, &mut entries);
         for (namespace, memory) in input.mesh.namespaces_after(None).zip(self.namespaces.values_mut()) {
             leases::read_namespace(input, namespace, &mut entries);
+            memory.stranded.read(input, namespace, &mut entries);
             let current = entries.take(&namespace.id);
             if current.is_empty() && !self.live.observed.contains_key(&namespace.id) {
                 continue;

@@ -371,7 +371,7 @@ impl Tracks {
 
 /// Returns true for the observations that [`Tracks::advance`] returns.
 pub(crate) fn is_relapse(entry: &Observation) -> bool {
-    entry.owner.is_none() && !entry.keys.is_empty()
+    entry.owner.is_none() && !entry.keys.is_empty() && entry.cause != Cause::LeasesPaused
 }
 
 /// Remembers a long outage, unless a later one is known. Outages that overlap are one.

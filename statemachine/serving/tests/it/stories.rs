@@ -296,6 +296,37 @@ fn pause_of_leases_spares_an_owner_with_a_keeping_lease() {
 }
 
 #[test]
+fn shard_that_keeps_moving_during_a_pause_of_leases_is_unserved_until_its_end() {
+    let mut leader = service(2);
+    let (moved, kept) = (leader.shard_of(0), leader.shard_of(1));
+    let epoch = leader.world.mesh().epoch().0;
+    (0..2).for_each(|peer| leader.report(peer).lease_epoch = epoch);
+    leader.leases.usual.pause = Pause::Running;
+    leader.wait(10_000);
+    let served_ms = leader.wall_ms();
+
+    // No owner has the shard for long enough to report it.
+    for round in 1..=24 {
+        leader.world.begin_move(moved, round % 2);
+        leader.world.acknowledge(moved);
+        leader.world.acknowledge(moved);
+        leader.wait(PASS_MS);
+    }
+    let paused = Some((Unserved, Cause::LeasesPaused, 11));
+    assert_eq!([leader.sees(moved), leader.follower_sees(moved)], [paused; 2]);
+    assert_eq!(leader.sees(kept), None);
+
+    leader.leases.usual.pause = Pause::None;
+    leader.wait(6_000);
+    assert_eq!(leader.sees(moved), None);
+    let causes = [0, 2_000, 12_000, 13_000].map(|after_ms| leader.replay(moved, served_ms + after_ms));
+    assert_eq!(
+        causes,
+        [None, Some(Cause::LeasesPaused), Some(Cause::LeasesPaused), None]
+    );
+}
+
+#[test]
 fn one_reporter_cannot_condemn_several_peers() {
     let mut leader = service(4);
     leader.report(0).obstacles = (1..4).map(unreachable).collect();
