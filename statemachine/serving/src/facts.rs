@@ -28,8 +28,8 @@ pub struct Facts<'a> {
     pub(crate) uses_heartbeats: bool,
     /// The time from which the shard's service has had a process; none if it is stopped, or has never run.
     pub(crate) running_since_ms: Option<u64>,
-    /// The owner may have got the shard at this time, after its own trouble began. A replay knows that better.
-    pub(crate) owned_ms: u64,
+    /// No trouble that a record proves is dated before this time. A replay knows the start better.
+    pub(crate) earliest_ms: u64,
 }
 
 impl<'a> Facts<'a> {
@@ -50,7 +50,7 @@ impl<'a> Facts<'a> {
             observed,
             uses_heartbeats: false,
             running_since_ms: Some(0),
-            owned_ms: 0,
+            earliest_ms: 0,
         }
     }
 
@@ -98,7 +98,7 @@ impl<'a> Facts<'a> {
 
         let mut recorded = self.of_owner(owner, at_ms).or_else(|| self.of_move(at_ms));
         if let Some(recorded) = &mut recorded {
-            recorded.since_ms = recorded.since_ms.max(self.owned_ms);
+            recorded.since_ms = recorded.since_ms.max(self.earliest_ms);
         }
         let observed = self.running(at_ms).filter_map(|entry| self.of_entry(entry, owner));
         let troubles = Vec::from_iter(recorded.clone().into_iter().chain(observed));

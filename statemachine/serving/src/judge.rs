@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::{
     facts::Facts,
     outage::{NOTABLE_MS, Outage, State},
-    pass::Live,
+    pass::{Live, PASS_AGE_MAX_MS},
 };
 use statemachine::{
     MeshState, NamespaceId, PeerId,
@@ -24,8 +24,11 @@ pub struct Judge<'a> {
 
 impl<'a> Judge<'a> {
     /// Uses the leader's `live` observations if there are any, and otherwise the replicated ones.
+    ///
+    /// Time stops soon after the leader's last pass, because only the next one can tell if the clock has jumped.
     #[must_use]
     pub fn new(mesh: &'a MeshState, live: Option<&'a Live>, now_ms: u64) -> Self {
+        let now_ms = live.map_or(now_ms, |live| now_ms.min(live.at_ms.saturating_add(PASS_AGE_MAX_MS)));
         let running = BTreeMap::new();
         Self {
             mesh,
@@ -59,7 +62,8 @@ impl<'a> Judge<'a> {
             self.observations(&namespace.id),
         );
         facts.uses_heartbeats = mesh.uses_heartbeats();
-        facts.owned_ms = self.owned_ms(shard);
+        // The owner may have got the shard after its own trouble began, and the records may be from another clock.
+        facts.earliest_ms = self.owned_ms(shard).max(self.live.map_or(0, |live| live.jumped_ms));
         Some(facts)
     }
 

@@ -38,7 +38,7 @@ pub use self::{
     key_processes::KeyProcesses,
     observer::Observer,
     outage::{LONG_MS, Outage, State, grace_ms},
-    pass::{Input, Interruption, Live, Watch},
+    pass::{Input, Interruption, Live, PASS_AGE_MAX_MS, Watch},
     stored::observations_of_key,
     traffic::{ProxyMeters, Source, Spread, Traffic},
 };

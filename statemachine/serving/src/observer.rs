@@ -65,8 +65,6 @@ pub struct Observer {
     last: Option<Stamp>,
     /// The mesh time and the revision of each recent pass.
     revisions: VecDeque<(u64, Revision)>,
-    /// The wall clock after its last jump. Earlier times in records are from another clock.
-    jumped_ms: u64,
 }
 
 impl Observer {
@@ -92,7 +90,7 @@ impl Observer {
 
         let heard = self.read_peers(input, &period);
         self.update_entries(input, heard.entries, kept_from_ms);
-        let sightings = sight(input, &self.live, heard.failed_starts, self.jumped_ms);
+        let sightings = sight(input, &self.live, heard.failed_starts);
         self.update_tracks(input, &period, sightings, kept_from_ms);
 
         period.advance(now, heard.has_unconfirmed_owner, self.has_recent_outage(now.wall_ms));
@@ -160,7 +158,7 @@ impl Observer {
             return;
         }
 
-        self.jumped_ms = now.wall_ms;
+        self.live.jumped_ms = now.wall_ms;
         let shift = |time_ms: &mut u64| *time_ms = time_ms.saturating_add(now.wall_ms).saturating_sub(expected_ms);
         for memory in self.namespaces.values_mut() {
             memory.tracks.shift(shift);

@@ -10,6 +10,9 @@ use statemachine::{
 
 use crate::{key_processes::KeyProcesses, traffic::Traffic};
 
+/// A leader whose last pass is older has stalled, or its clock has jumped.
+pub const PASS_AGE_MAX_MS: u64 = 5_000;
+
 /// The leader's knowledge in one pass.
 #[derive(Debug, Clone, Copy)]
 pub struct Input<'a> {
@@ -65,6 +68,8 @@ pub enum Watch {
 pub struct Live {
     /// The time of the pass.
     pub at_ms: u64,
+    /// The wall clock after its last jump. Earlier times in records are from another clock.
+    pub(crate) jumped_ms: u64,
     /// The leader's progress since its last interruption.
     pub watch: Watch,
     pub(crate) observed: BTreeMap<NamespaceId, Observations>,

@@ -24,12 +24,11 @@ const REPORTED_AFTER_MS: u64 = 2_000;
 
 /// Returns the outages that need a memory. Those of stopped shards, and of owners without heartbeats, need none.
 ///
-/// No outage is dated before `jumped_ms`, the last jump of the clock.
+/// No outage is dated before the last jump of the clock.
 pub(crate) fn sight(
     input: &Input<'_>,
     live: &Live,
     mut failed_starts: FailedStarts<'_>,
-    jumped_ms: u64,
 ) -> BTreeMap<NamespaceId, Vec<Sighting>> {
     let Input { mesh, now, .. } = *input;
     let mut judge = Judge::new(mesh, Some(live), now.wall_ms);
@@ -61,7 +60,7 @@ pub(crate) fn sight(
             outage.state = State::Unserved;
             outage.cause = Cause::CrashLoop;
         }
-        outage.since_ms = outage.since_ms.max(jumped_ms);
+        outage.since_ms = outage.since_ms.max(live.jumped_ms);
         let sighting = Sighting {
             range,
             epoch: shard.epoch,

@@ -490,6 +490,25 @@ fn jump_of_the_wall_clock_changes_no_age() {
 }
 
 #[test]
+fn jump_of_the_wall_clock_makes_no_move_overdue() {
+    let mut leader = service(2);
+    let index = leader.shard_of(0);
+    leader.world.begin_move(index, 1);
+    leader.world.acknowledge(index);
+    leader.wait(1_000);
+
+    leader.skew_ms = 600_000;
+    assert_eq!(leader.overdue(), 0, "before the next pass");
+    leader.wait(1_000);
+    assert_eq!(
+        (leader.sees(index), leader.overdue()),
+        (Some((Uncertain, Cause::Moving, 2)), 0)
+    );
+    leader.wait(40_000);
+    assert_eq!(leader.overdue(), 1);
+}
+
+#[test]
 fn flapping_peers_cause_few_bounded_writes() {
     let mut leader = service(100);
     for _ in 0..50 {

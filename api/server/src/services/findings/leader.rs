@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use proto::v1;
-use serving::Watch;
+use serving::{PASS_AGE_MAX_MS, Watch};
 use statemachine::presence::MASS_SILENCE;
 use tokio::time::Instant;
 
@@ -11,8 +11,6 @@ use super::{Api, WARNING, finding, health_of, rank, shards};
 
 /// The time after an election for which a status waits for the leader's first observations.
 const FIRST_PASS_MAX: Duration = Duration::from_secs(1);
-/// A leader whose observations are older has stalled.
-const REPORTS_AGE_MAX_MS: u64 = 5_000;
 
 impl Api {
     /// Waits for a new leader's first observations. The records alone show no lease that has expired before its time.
@@ -42,7 +40,7 @@ impl Api {
 
         let live = self.core.presence.live();
         let watch = live.as_ref().map_or(Watch::AwaitsOwners, |live| live.watch);
-        let has_stalled = live.is_some_and(|live| self.core.clock.wall_ms().abs_diff(live.at_ms) > REPORTS_AGE_MAX_MS);
+        let has_stalled = live.is_some_and(|live| self.core.clock.wall_ms().abs_diff(live.at_ms) > PASS_AGE_MAX_MS);
         let (name, summary) = if !is_leader {
             ("LEADER_UNREACHABLE", "the leader did not respond")
         } else if has_stalled {
