@@ -78,6 +78,7 @@ impl Observer {
     pub fn observe(&mut self, input: &Input<'_>) -> Live {
         let now = input.now;
         self.follow_clock(now);
+        self.live.at_ms = now.wall_ms;
         let mut period = self.follow_interruption(input);
         self.follow_namespaces(input.mesh, &period);
 
@@ -95,7 +96,6 @@ impl Observer {
 
         period.advance(now, heard.has_unconfirmed_owner, self.has_recent_outage(now.wall_ms));
 
-        self.live.at_ms = now.wall_ms;
         self.live.watch = period.watch();
         self.period = Some(period);
         self.live.clone()

@@ -282,6 +282,17 @@ fn unwatched_period_outlasts_a_trouble_that_has_just_ended() {
     check(&AFFINITY, &script).unwrap();
 }
 
+#[test]
+fn failure_that_ended_during_a_stall_raises_no_alarm_after_it() {
+    let script = [
+        (Fault::Peer(1, Condition::Crashed), 1),
+        (Fault::Peer(1, Condition::Failing), 3),
+        (Fault::Leader(LeaderFault::Stall, 18_000), 10),
+        (Fault::Peer(1, Condition::Healthy), 0),
+    ];
+    check(&AFFINITY, &script).unwrap();
+}
+
 proptest! {
     #[test]
     fn exclusive_shards_meet_the_contract(script in script()) {
