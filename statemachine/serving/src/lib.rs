@@ -4,8 +4,9 @@
 //! The leader's [`Observer`] turns heartbeats into the observations that those records lack. It follows four rules,
 //! which ADR 0039 explains:
 //!
-//! 1. Served needs a fresh heartbeat (`silence`), and a long outage ends only with evidence (`tracks`).
-//! 2. Unserved needs a proof, and lasts as long as the proof (`facts`, `reported`, `complaints`, `leases`, `stranded`).
+//! 1. Served needs a fresh heartbeat (`silence`) and a shard that could start (`stranded`), and a long outage ends only
+//!    with evidence (`tracks`).
+//! 2. Unserved needs a proof, and lasts as long as the proof (`facts`, `reported`, `complaints`, `leases`).
 //! 3. A change of leader is one unwatched period for the whole mesh (`period`).
 //! 4. The requests of clients are counted as they ended (`traffic`).
 //!

@@ -1,11 +1,17 @@
 //! The keys that have changed their owner during a pause of leases.
 //!
-//! No shard starts during the pause, so these keys are unserved until it ends, under any owner. The owners cannot tell
-//! that, because each may have the keys for less time than is worth a report.
+//! No shard starts during the pause, and each owner may have the keys for less time than is worth a report. But the lost
+//! history may have made the same move, and then the new owner still serves them. So they are uncertain until the pause
+//! ends, under any owner.
 
 use statemachine::record::{Cause, HashRange, Namespace, Observation};
 
-use crate::{entries::Entries, leases::is_paused, merge::join_ranges, pass::Input};
+use crate::{
+    entries::{Entries, uncertain},
+    leases::is_paused,
+    merge::join_ranges,
+    pass::Input,
+};
 
 /// The time between two searches. Each reads the namespace's shards, and can add one entry to its record.
 const SEARCH_GAP_MS: u64 = 2_000;
@@ -75,10 +81,10 @@ impl Stranded {
         join_ranges(&mut keys);
 
         if !keys.is_empty() {
-            self.found.push(Observation {
+            self.found.push(uncertain(Observation {
                 keys,
                 ..Observation::new(Cause::LeasesPaused, input.now.wall_ms)
-            });
+            }));
         }
         self.searched_ms = Some(input.now.mesh_time_ms);
     }

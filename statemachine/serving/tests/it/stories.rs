@@ -296,7 +296,7 @@ fn pause_of_leases_spares_an_owner_with_a_keeping_lease() {
 }
 
 #[test]
-fn shard_that_keeps_moving_during_a_pause_of_leases_is_unserved_until_its_end() {
+fn shard_that_keeps_moving_during_a_pause_of_leases_is_uncertain_until_its_end() {
     let mut leader = service(2);
     let (moved, kept) = (leader.shard_of(0), leader.shard_of(1));
     let epoch = leader.world.mesh().epoch().0;
@@ -312,8 +312,10 @@ fn shard_that_keeps_moving_during_a_pause_of_leases_is_unserved_until_its_end() 
         leader.world.acknowledge(moved);
         leader.wait(PASS_MS);
     }
-    let paused = Some((Unserved, Cause::LeasesPaused, 11));
+    // Its owner may still serve it under a token of the lost history.
+    let paused = Some((Uncertain, Cause::LeasesPaused, 11));
     assert_eq!([leader.sees(moved), leader.follower_sees(moved)], [paused; 2]);
+    assert_eq!(leader.overdue(), 0);
     assert_eq!(leader.sees(kept), None);
 
     leader.leases.usual.pause = Pause::None;
