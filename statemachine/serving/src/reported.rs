@@ -81,9 +81,10 @@ impl<'a> Reader<'a> {
     /// Converts an obstacle, without its shards.
     fn observation(&self, peer: &Peer, heartbeat: &HeartbeatState, obstacle: &Obstacle) -> Observation {
         let heard_ms = self.input.wall_ms_of(heartbeat.last_ms);
-        let since_ms = heard_ms.saturating_sub(obstacle.age_ms);
+        let began_ms = heard_ms.saturating_sub(obstacle.age_ms);
+        let since_ms = began_ms.max(named_ms(peer, heard_ms));
         let cause = match obstacle.kind {
-            ObstacleKind::NoLease if self.period.explains_expiry(since_ms) => Cause::ControlPlaneDown,
+            ObstacleKind::NoLease if self.period.explains_expiry(began_ms) => Cause::ControlPlaneDown,
             ObstacleKind::NoLease => Cause::LeaseExpired,
             ObstacleKind::Starting if self.input.leases.of(peer.service()).is_paused() => Cause::LeasesPaused,
             ObstacleKind::Starting => Cause::Starting,
@@ -100,7 +101,7 @@ impl<'a> Reader<'a> {
             owner: Some(peer.id.clone()),
             until_ms: obstacle
                 .lasted_ms
-                .map(|lasted_ms| since_ms.saturating_add(lasted_ms).min(heard_ms)),
+                .map(|lasted_ms| began_ms.saturating_add(lasted_ms).clamp(since_ms, heard_ms)),
             is_certain: !may_be_served || is_fatal(heartbeat, obstacle),
             note: obstacle.detail.clone(),
             ..Observation::new(cause, since_ms)
@@ -161,6 +162,13 @@ pub(crate) fn read_failed_starts<'a>(
             failed.insert(&failure.id, quote(&peer.id, &failure.error));
         }
     }
+}
+
+/// Returns the time from which a process has had its name. Before that, another process may have served its shards.
+fn named_ms(peer: &Peer, heard_ms: u64) -> u64 {
+    let joined_ms = peer.joined.as_ref().map(|joined| joined.at.wall_ms);
+    // A later time is from another clock.
+    joined_ms.filter(|joined_ms| *joined_ms <= heard_ms).unwrap_or(0)
 }
 
 /// Returns true for the failure after which a peer leaves. The peer reports that failure as a stall.

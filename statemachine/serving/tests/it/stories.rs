@@ -564,3 +564,22 @@ fn move_that_its_owner_has_missed_is_overdue_only_after_the_lease_of_its_namespa
         assert!(!is_overdue(limit_ms - 1) && is_overdue(limit_ms), "{lease_ms:?}");
     }
 }
+
+#[test]
+fn process_that_gets_its_name_back_reports_nothing_about_the_time_before() {
+    let mut leader = service(2);
+    let shard = leader.shard_of(0);
+    leader.wait(30_000);
+    let served_ms = leader.wall_ms() - 10_000;
+
+    // It was frozen while another process had the name, and served.
+    leader.crash(0);
+    leader.restart(0);
+    leader.report(0).obstacles = vec![Obstacle {
+        age_ms: 30_000,
+        ..obstacle(ObstacleKind::NoLease)
+    }];
+    leader.wait(4_000);
+    assert_eq!(leader.sees(shard), Some((Unserved, Cause::LeaseExpired, 4)));
+    assert_eq!(leader.replay(shard, served_ms), None);
+}
