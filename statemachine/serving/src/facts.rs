@@ -171,8 +171,7 @@ impl<'a> Facts<'a> {
 
     /// Only the owner knows if it still takes requests while a move waits for it.
     fn of_move(&self, at_ms: u64) -> Option<Outage> {
-        let is_stopping = self.shard.moving.as_ref()?.step == MoveStep::Stopping;
-        if !is_stopping || self.running(at_ms).any(|entry| entry.cause == Cause::Draining) {
+        if !is_stopping(self.shard) || self.running(at_ms).any(|entry| entry.cause == Cause::Draining) {
             return None;
         }
 
@@ -254,6 +253,11 @@ impl<'a> Facts<'a> {
             lease_ms: self.namespace.lease_ms(),
         }
     }
+}
+
+/// Returns true if a shard's move waits for its owner to stop.
+pub(crate) fn is_stopping(shard: &Shard) -> bool {
+    shard.moving.as_ref().is_some_and(|one| one.step == MoveStep::Stopping)
 }
 
 /// Returns the first cause among the troubles with the worst state, dated from the earliest of them.

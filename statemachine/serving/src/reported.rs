@@ -5,12 +5,13 @@ use std::collections::BTreeMap;
 use statemachine::{
     is_planted,
     presence::{Condition, HeartbeatState, Obstacle, ObstacleKind, ShardCall},
-    record::{Cause, MoveStep, Namespace, Observation, Peer, Shard, ShardId},
+    record::{Cause, Namespace, Observation, Peer, Shard, ShardId},
 };
 
 use crate::{
     complaints::Complaints,
     entries::{Entries, quote},
+    facts::is_stopping,
     leases::needs_lease,
     merge::{TOLERANCE_MS, join_ranges},
     pass::Input,
@@ -188,10 +189,9 @@ fn start_for(shard: &Shard, entry: &Observation) -> Option<u64> {
     };
 
     let needs_move = entry.cause == Cause::Draining || (is_younger && entry.cause == Cause::Moving);
-    let is_stopping = shard.moving.as_ref().is_some_and(|one| one.step == MoveStep::Stopping);
     let applies = match entry.until_ms {
         Some(until_ms) => until_ms > since_ms,
         None => shard.owner == entry.owner,
     };
-    (applies && (is_stopping || !needs_move)).then_some(since_ms)
+    (applies && (is_stopping(shard) || !needs_move)).then_some(since_ms)
 }
