@@ -11,6 +11,7 @@ use statemachine::{
 
 use crate::{
     entries::{Entries, of_owner, uncertain},
+    facts::is_stopping,
     merge::join_ranges,
     pass::Input,
 };
@@ -72,7 +73,8 @@ pub(crate) fn read_lag(
         let mut entry = uncertain(Observation::new(Cause::Starting, u64::MAX));
         for shard in mesh.owned_in(&owner.id, &namespace.id) {
             let changed_ms = shard.meta.changed_wall_ms.max(earliest_ms);
-            if shard.moving.is_none()
+            // A move that waits for the owner is a cause of its own, and unlike this one it becomes overdue.
+            if !is_stopping(shard)
                 && lacks(input, heartbeat, shard.meta.changed.revision)
                 && heard_ms >= changed_ms + DELIVERY_MS
                 && let Some(range) = mesh.range_of(shard)

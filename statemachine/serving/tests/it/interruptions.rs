@@ -182,3 +182,18 @@ fn shards_that_their_owner_has_not_seen_are_uncertain() {
     assert_eq!(leader.follower_sees(index), Some((Uncertain, Cause::Starting, 10)));
     assert_eq!(leader.sees(leader.shard_of(0)), None);
 }
+
+#[test]
+fn shard_that_its_owner_has_not_seen_stays_uncertain_when_it_begins_to_move() {
+    let mut leader = service(2);
+    let index = leader.shard_of(0);
+    leader.report(1).seen_revision = leader.world.mesh().position().revision;
+    leader.world.begin_move(index, 1);
+    (0..2).for_each(|_| leader.world.acknowledge(index));
+    leader.wait(2_000);
+
+    // The target never confirms that it is prepared, so the move itself stops no request.
+    leader.world.begin_move(index, 0);
+    leader.wait(10_000);
+    assert_eq!(leader.follower_sees(index), Some((Uncertain, Cause::Starting, 10)));
+}
