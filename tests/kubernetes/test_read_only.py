@@ -1,6 +1,6 @@
 """Read-only nodes, which the controller adds to the cluster and removes from it."""
 
-from installation import WAIT, Release
+from installation import NAMESPACE, WAIT, Release
 from standin.api import wait_until
 
 
@@ -32,6 +32,8 @@ def test_read_only_nodes_are_added_and_removed_without_replacing_a_voter(release
     wait_until("the controller refuses the removed id", lambda: advice in release.pod("meshkit-controller").logs())
     release.upgrade("--set=readOnly.firstId=103", *WAIT)
     assert read_only_nodes(release) == [103, 104]
+    pods = release.cluster.history(NAMESPACE, "meshkit-read-only")
+    assert not [pod.key for pod in pods if ".crt: No such file" in pod.logs()], "a pod started without its certificate"
 
     release.upgrade("--set=readOnly.count=0", *WAIT)
     assert read_only_nodes(release) == []

@@ -13,7 +13,8 @@ spec:
   ordinals: {start: {{ int .Values.readOnly.firstId }}}
   podManagementPolicy: Parallel
   # No quorum depends on these pods, so Kubernetes replaces them itself.
-  updateStrategy: {type: RollingUpdate}
+  # Without a partition it may create a new pod from the previous template, which lacks that node's certificate.
+  updateStrategy: {type: RollingUpdate, rollingUpdate: {partition: 0}}
   minReadySeconds: {{ .Values.minReadySeconds }}
   # The voters can rebuild every volume.
   persistentVolumeClaimRetentionPolicy: {whenDeleted: Delete, whenScaled: Delete}
