@@ -144,8 +144,9 @@ impl Route {
         let (endpoint, delay) = match error.code() {
             // The caller's own quota is used up, and another node would apply the same limit.
             _ if error.is_throttled() => (endpoint.clone(), self.next_delay(BACKOFF_THROTTLED, entropy)),
-            // This leader is the first to know the result of the hand-over.
-            "handing_over" => (endpoint.clone(), self.backoff(entropy)),
+            // Only the leader refuses with these, and it is the first to know when they end. A follower's redirect would
+            // hide the cause from a call that gives up.
+            "handing_over" | "no_space" => (endpoint.clone(), self.backoff(entropy)),
             // Ignore `retry_after_ms`: it is meant for clients that cannot search for the active cluster.
             "not_active" => {
                 return NextStep::Retry {
@@ -259,8 +260,12 @@ mod tests {
 
     fn not_leader(api: &str) -> Error {
         let leader = (!api.is_empty()).then(|| problem::Leader { id: 2, api: api.into() });
+        retryable("not_leader", leader)
+    }
+
+    fn retryable(code: &str, leader: Option<problem::Leader>) -> Error {
         let problem = Problem {
-            code: "not_leader".into(),
+            code: code.into(),
             retryable: true,
             leader,
             ..Problem::default()
@@ -320,6 +325,15 @@ mod tests {
             route.on_connect_error(&endpoint(1), error, &Fixed),
             NextStep::Unreachable
         );
+    }
+
+    #[test]
+    fn a_refusal_that_only_the_leader_gives_is_retried_there() {
+        let mut route = Route::new(&[endpoint(1), endpoint(2)], ROUNDS_MAX);
+        for (code, next) in [("no_space", 1), ("handing_over", 1), ("unavailable", 2)] {
+            let step = route.on_request_error(&endpoint(1), &retryable(code, None), false, &Fixed);
+            assert_eq!(asked(step), endpoint(next), "{code}");
+        }
     }
 
     #[test]
