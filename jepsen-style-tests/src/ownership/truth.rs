@@ -142,7 +142,7 @@ fn changes_after_returns(faults: &[Span], returns_us: &[u64]) -> Vec<Injection> 
     changes
 }
 
-/// Returns a key's outages. It asks again wherever a response has left the earlier time out.
+/// Returns a key's outages and the unwatched periods. It asks again wherever a response has left the earlier time out.
 async fn ask_why(client: &Client, mut request: ExplainKeyRequest) -> api_client::Result<KeyTimeline> {
     let mut whole = KeyTimeline::default();
     for _ in 0..QUESTIONS_MAX {
@@ -154,7 +154,11 @@ async fn ask_why(client: &Client, mut request: ExplainKeyRequest) -> api_client:
         for outage in &mut part.outages {
             outage.until = outage.until.or(part.to);
         }
+        for period in &mut part.unwatched {
+            period.until = period.until.or(part.to);
+        }
         whole.outages.splice(..0, part.outages);
+        whole.unwatched.splice(..0, part.unwatched);
         whole.unknown.extend(part.unknown);
         request.at = part.from;
         if !is_cut {
