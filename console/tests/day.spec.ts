@@ -8,14 +8,16 @@ import { Mesh } from "./support/mesh";
 let mesh: Mesh;
 test.afterEach(() => mesh?.stop());
 
-test("a drain is requested, approved and followed, and the operator continues at another node", async ({
-  page,
-  newPerson,
-}) => {
+/** Returns the indexes of the leader and of one follower. */
+async function findNodes(): Promise<{ leader: number; follower: number }> {
+  const leader = ((await mesh.get("/meshkit/status")).leader?.id ?? 0) - 1;
+  return { leader, follower: (leader + 1) % 3 };
+}
+
+test("a drain is requested, approved and followed", async ({ page, newPerson }) => {
   mesh = await Mesh.start("--peers", "4", "--shards", "24");
   await mesh.set({ "approvals.peers.drain": "operator" });
-  const leader = ((await mesh.get("/meshkit/status")).leader?.id ?? 0) - 1;
-  const follower = (leader + 1) % 3;
+  const { leader, follower } = await findNodes();
   await expect.poll(() => mesh.output).toContain(mesh.url());
 
   await test.step("sign in on a phone, at the node's bare address", async () => {
@@ -65,20 +67,32 @@ test("a drain is requested, approved and followed, and the operator continues at
     await expect(tile).toBeHidden();
     await expect(section(map, "Shard map")).toContainText("24 shards on 3 peers");
   });
+});
 
-  await test.step("the serving node dies, and the session goes on at another", async () => {
-    mesh.kill(leader);
-    await expect(page.getByRole("alert").filter({ hasText: "Not live since" })).toBeVisible();
-    await expect(title(page)).toContainText("drained");
-    await inspect(page, "not-live", "phone-light");
-    await page.getByRole("link", { name: new URL(mesh.node(follower).api).host }).click();
-    await expect(page).toHaveURL(mesh.url("/peers/peer-0002", follower));
-    await expect(liveIndicator(page)).toHaveText("Live");
-    await colleague.getByRole("link", { name: "Overview" }).click();
-    await expect(section(colleague, "Needs attention")).toContainText(`Node ${leader + 1} does not respond`);
-    await submit(await openAction(page, "Undrain"));
-    await expect(title(page)).toContainText("active");
-  });
+test("the serving node dies, and the session goes on at another", async ({ page, newPerson }) => {
+  mesh = await Mesh.start();
+  await mesh.register("web-1");
+  await mesh.shell("mesh peers drain web-1 --yes");
+  const { leader, follower } = await findNodes();
+  await page.setViewportSize(PHONE);
+  await signIn(page, mesh, "operate", "/peers/web-1", leader);
+  await expect(title(page)).toContainText("drained");
+  await expect(liveIndicator(page)).toHaveText("Live");
+  const colleague = await newPerson();
+  await signIn(colleague, mesh, "admin", "/peers", follower);
+
+  mesh.kill(leader);
+  await expect(page.getByRole("alert").filter({ hasText: "Not live since" })).toBeVisible();
+  await expect(title(page)).toContainText("drained");
+  await inspect(page, "not-live", "phone-light");
+
+  await page.getByRole("link", { name: new URL(mesh.node(follower).api).host }).click();
+  await expect(page).toHaveURL(mesh.url("/peers/web-1", follower));
+  await expect(liveIndicator(page)).toHaveText("Live");
+  await colleague.getByRole("link", { name: "Overview" }).click();
+  await expect(section(colleague, "Needs attention")).toContainText(`Node ${leader + 1} does not respond`);
+  await submit(await openAction(page, "Undrain"));
+  await expect(title(page)).toContainText("active");
 });
 
 test("a page catches up after a break, and an operator can sign in without a quorum", async ({ page, newPerson }) => {
