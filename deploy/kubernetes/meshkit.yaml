@@ -241,7 +241,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: backup
-          image: "meshkit:0.5.0"
+          image: "meshkit:0.6.0"
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -374,7 +374,7 @@ spec:
         seccompProfile: {type: RuntimeDefault}
       containers:
         - name: controller
-          image: "meshkit:0.5.0"
+          image: "meshkit:0.6.0"
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -500,7 +500,7 @@ spec:
             matchLabels: {app: meshkit}
       initContainers:
         - name: prepare
-          image: "meshkit:0.5.0"
+          image: "meshkit:0.6.0"
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true
@@ -525,7 +525,7 @@ spec:
             - {name: data, mountPath: /var/lib/meshkit}
       containers:
         - name: node
-          image: "meshkit:0.5.0"
+          image: "meshkit:0.6.0"
           securityContext:
             allowPrivilegeEscalation: false
             readOnlyRootFilesystem: true

@@ -51,7 +51,7 @@ spec:
       initContainers:
         - name: sentinel
           restartPolicy: Always
-          image: meshkit-cache:0.5.0
+          image: meshkit-cache:0.6.0
           command: [python3, -m, meshkit.sentinel, /run/meshkit-proofs]
           resources:
             requests: {cpu: 10m, memory: 64Mi}
@@ -65,7 +65,7 @@ spec:
             - {name: proofs, mountPath: /run/meshkit-proofs}
       containers:
         - name: cache
-          image: meshkit-cache:0.5.0
+          image: meshkit-cache:0.6.0
           args: ["8080", --host, $(POD_IP)]
           env:
             - name: POD_IP

@@ -60,7 +60,7 @@ spec:
       # The agent must be the service's parent, so it runs in the service's container. The static `mesh` fits any image.
       initContainers:
         - name: copy-mesh
-          image: meshkit:0.5.0
+          image: meshkit:0.6.0
           command: [cp, /usr/lib/meshkit/static/mesh, /meshkit/mesh]
           resources:
             requests: {cpu: 10m, memory: 32Mi}
@@ -74,7 +74,7 @@ spec:
         # The sentinel reports at once if the service's whole container is killed. So it needs a container of its own.
         - name: sentinel
           restartPolicy: Always
-          image: meshkit:0.5.0
+          image: meshkit:0.6.0
           command: [mesh, sentinel, /run/meshkit-proofs]
           resources:
             requests: {cpu: 10m, memory: 32Mi}
