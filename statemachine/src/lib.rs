@@ -39,7 +39,7 @@ pub use self::{
             ApprovalId, ClusterId, Epoch, Hash, ID_BYTES_MAX, InvalidId, MeshId, NamespaceId, NodeId, OperationId,
             PeerId, PlanId, Revision, ServiceId, TimelineId,
         },
-        level::FEATURE_LEVEL,
+        level::{FEATURE_LEVEL, FEATURE_LEVEL_MIN},
         position::{Etag, Position, Timeline},
         term::{Term, next_epoch},
     },
