@@ -4,6 +4,7 @@ mod assessment;
 mod automatic;
 mod consequences;
 mod emergency;
+mod lost_leases;
 mod planned;
 mod preflight;
 mod silences;

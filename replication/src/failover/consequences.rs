@@ -8,7 +8,7 @@ use super::Failover;
 use super::assessment::{Assessment, format_count};
 use super::emergency::{Authority, Candidacy, OLD_ACTIVE_STOPPED, newest_promise};
 use super::preflight::HEALTH;
-use crate::fencing::{LEASE, Poll, is_recovered, voter_config};
+use crate::fencing::{LEASE, Poll, voter_config};
 
 /// Returns true if every cluster responded, none can still write or has lost units, and the candidate has all their units.
 pub(super) fn is_lossless(poll: &Poll, state: &State) -> bool {
@@ -65,23 +65,6 @@ fn describe_pause(mesh: &statemachine::MeshState, lost_lease_ms: Option<u64>) ->
 }
 
 impl Failover {
-    /// Returns the longest lease that peers may hold, in ms, if the candidate's settings do not bound it.
-    ///
-    /// The active cluster grants no lease that is longer than a passive one knows, but only while it holds history for it.
-    pub(super) fn lost_lease_ms(&self, poll: &Poll, state: &State) -> Option<u64> {
-        let (own, mesh) = (self.ctx.cluster_id(), &state.mesh);
-        let held_since_ms = match mesh.active_cluster() == Some(own) {
-            // The promotion of a successor begins a hold for its predecessor.
-            true => Some(mesh.stamp().mesh_time_ms),
-            false => mesh.enrolled(own).and_then(|own| own.hold).map(|hold| hold.mesh_ms),
-        };
-        let now_ms = mesh.stamp().mesh_time_at(self.ctx.clock.wall_ms());
-        let is_held =
-            held_since_ms.is_some_and(|since_ms| now_ms.saturating_sub(since_ms) < mesh.settings().replication_hold_ms);
-        let is_bounded = !is_recovered(state) && (is_held || is_lossless(poll, state));
-        (!is_bounded).then(Terms::lease_max_ms)
-    }
-
     pub(super) fn describe_consequences(
         &self,
         assessment: &mut Assessment,

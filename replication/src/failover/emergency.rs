@@ -149,7 +149,7 @@ impl Failover {
             }
         };
         let view = self.ctx.raft.view();
-        let lost_lease_ms = self.lost_lease_ms(&candidacy.poll, view.state());
+        let lost_lease_ms = self.lost_lease_ms(&candidacy, view.state());
         self.describe_consequences(&mut assessment, &candidacy, view.state(), lost_lease_ms);
         let seize = self.seize_request(
             request.origin,

@@ -242,16 +242,51 @@ async fn recovered_cluster_votes_only_after_hearing_all_other_voters() {
     assert_eq!(world.serving(), ["a"]);
 }
 
+/// Returns the lease that a cluster's promotion waits for in place of its own leases, in ms.
+fn lost_lease_ms(world: &World, name: &str) -> Option<u64> {
+    world.state(name).mesh.position().timeline.lost_lease_ms()
+}
+
 #[tokio::test(start_paused = true)]
-async fn promotion_waits_for_the_longest_possible_lease_only_after_the_hold_has_expired() {
-    for (away_s, lost_lease_ms) in [(10, None), (70, Some(60_000))] {
-        let world = World::manual(1, &["b"]).await;
+async fn promotion_by_the_voters_waits_for_the_longest_possible_lease_only_after_the_hold_has_expired() {
+    for (away_s, expected_ms) in [(10, None), (70, Some(60_000))] {
+        let world = World::witnessed(1).await;
         world.set("replication.hold", 60_000).await;
         sleep(secs(3)).await;
         world.isolate("a");
         sleep(secs(away_s)).await;
         world.take_over("b", emergency()).await.unwrap();
-        let timeline = world.state("b").mesh.position().timeline;
-        assert_eq!(timeline.lost_lease_ms(), lost_lease_ms, "after {away_s} s");
+        assert_eq!(lost_lease_ms(&world, "b"), expected_ms, "after {away_s} s");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn former_active_that_may_have_missed_an_epoch_waits_for_the_longest_possible_lease() {
+    for reaches_witness in [true, false] {
+        let world = World::witnessed(1).await;
+        world.isolate("a");
+        world.take_over("b", emergency()).await.unwrap();
+        world.keeps_serving("b", 3).await;
+
+        world.heal();
+        world.isolate("b");
+        if !reaches_witness {
+            world.isolate("w");
+        }
+        sleep(secs(10)).await;
+        world.take_over("a", overriding()).await.unwrap();
+        assert_eq!(lost_lease_ms(&world, "a"), Some(60_000), "{reaches_witness}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn promotion_without_voters_waits_for_the_longest_possible_lease() {
+    let world = World::manual(1, &["b", "c"]).await;
+    world.isolate("a");
+    world.isolate("b");
+    sleep(secs(10)).await;
+    for name in ["b", "c"] {
+        world.take_over(name, emergency()).await.unwrap();
+        assert_eq!(lost_lease_ms(&world, name), Some(60_000), "{name}");
     }
 }
