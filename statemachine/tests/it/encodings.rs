@@ -22,7 +22,7 @@ pub fn hex(bytes: &[u8]) -> String {
 }
 
 /// Golden files that a release has frozen.
-const RELEASED: [&str; 22] = [
+const RELEASED: [&str; 26] = [
     "level-1.txt",
     "level-2.txt",
     "level-3.txt",
@@ -35,6 +35,7 @@ const RELEASED: [&str; 22] = [
     "level-4-recovery.txt",
     "level-5-limited-scopes.txt",
     "level-5-serving.txt",
+    "level-6.txt",
     "texts-level-1.txt",
     "texts-level-2.txt",
     "texts-level-3.txt",
@@ -44,6 +45,9 @@ const RELEASED: [&str; 22] = [
     "texts-level-5.txt",
     "texts-level-5-rejections.txt",
     "texts-level-5-services.txt",
+    "texts-level-6.txt",
+    "texts-level-6-rejections.txt",
+    "texts-level-6-request-rules.txt",
     "texts-rejections.txt",
 ];
 

@@ -129,7 +129,9 @@ fn texts_of_level_5_are_those_of_the_fourth_release() {
 }
 
 #[test]
-fn texts_that_level_6_has_added_are_pinned() {
+fn texts_of_level_6_are_those_of_the_fifth_release() {
+    golden("texts-level-6.txt", &all_scenarios(6));
+
     let mut script = Script::at_level(6);
     request_rules::level_6(&mut script);
     golden("texts-level-6-request-rules.txt", &script.text);

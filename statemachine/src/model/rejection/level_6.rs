@@ -1,4 +1,6 @@
 //! Rejections that were added with feature level 6.
+//!
+//! This section is released: do not add, remove or reorder entries or fields.
 
 macro_rules! level_6 {
     ($($earlier:tt)*) => { rejections! { $($earlier)*

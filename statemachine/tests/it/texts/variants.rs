@@ -58,7 +58,11 @@ fn sentence_of_every_rejection_at_level_5_is_that_of_the_fourth_release() {
 }
 
 #[test]
-fn sentence_of_every_rejection_that_level_6_has_added_is_pinned() {
+fn sentence_of_every_rejection_at_level_6_is_that_of_the_fifth_release() {
+    for rejection in rejection_samples::of_level_5() {
+        assert_eq!(rejection.detail_at(6), rejection.detail_at(5));
+    }
+
     let mut text = String::new();
     for rejection in rejection_samples::added_in_level_6() {
         writeln!(text, "{}: {}", rejection.code(), rejection.detail_at(6)).unwrap();
