@@ -4,9 +4,7 @@ use std::time::Duration;
 
 use api_input::duration::humanize;
 use proto::v1;
-use statemachine::record::{
-    Approvers, Config, DEFINITIONS, Definition, EXTRA_WEIGHT, FORMER_NAMES, SettingUnit, TicketRule,
-};
+use statemachine::record::{Approvers, Config, DEFINITIONS, Definition, EXTRA_WEIGHT, SettingUnit, TicketRule};
 
 use crate::time;
 
@@ -128,12 +126,12 @@ fn setting(name: &str, definition: &Definition, set: Option<u64>) -> v1::Setting
     }
 }
 
-/// Converts all settings with their current values: known ones, then other stored ones, then the former names of
-/// renamed ones. Ranges, defaults and descriptions come from this release.
+/// Converts all settings with their current values: known ones, then other stored ones. Ranges, defaults and
+/// descriptions come from this release.
 #[must_use]
 pub fn config(config: &Config) -> v1::Config {
     let known = DEFINITIONS.iter().map(|definition| {
-        let set = config.overrides.get(definition.stored_name()).copied();
+        let set = config.overrides.get(definition.name).copied();
         setting(definition.name, definition, set)
     });
     let settings = config.settings();
@@ -141,15 +139,7 @@ pub fn config(config: &Config) -> v1::Config {
     let weights = weights.map(|(name, weight)| setting(name, &EXTRA_WEIGHT, Some(*weight)));
     let unknown = settings.unknown.iter().map(|(name, value)| unknown(name, *value));
     let texts = ticket_settings(&config.tickets).chain([witness(config)]);
-    let mut items: Vec<v1::Setting> = known.chain(texts).chain(weights).chain(unknown).collect();
-    for (former, current) in FORMER_NAMES {
-        let renamed = items.iter().find(|item| item.name == *current).cloned();
-        items.extend(renamed.map(|item| v1::Setting {
-            name: (*former).to_owned(),
-            doc: format!("The former name of `{current}`."),
-            ..item
-        }));
-    }
+    let items = known.chain(texts).chain(weights).chain(unknown).collect();
     let meta = &config.meta;
     v1::Config {
         items,

@@ -75,17 +75,6 @@ impl LocatedValue<'_> {
     }
 }
 
-/// A key that was renamed.
-#[derive(Clone, Copy, Debug)]
-pub struct FormerKey {
-    /// Its section.
-    pub section: &'static str,
-    /// The name that files and variables of earlier releases use.
-    pub former: &'static str,
-    /// The current name.
-    pub current: &'static str,
-}
-
 /// The keys given for one section or one element of an array of tables.
 #[derive(Debug)]
 pub struct Entries<'d> {
@@ -119,28 +108,6 @@ impl<'d> Entries<'d> {
             name: name.to_owned(),
             place: Location::Unknown,
             keys: BTreeMap::new(),
-        }
-    }
-
-    /// Moves keys that use a former name to their current name.
-    fn rename(&mut self, former: &[FormerKey], problems: &mut Problems) {
-        for FormerKey {
-            former, current: since, ..
-        } in former
-        {
-            let Some((place, located)) = self.keys.remove(*former) else {
-                continue;
-            };
-            if self.keys.contains_key(*since) {
-                let help = Some(format!("remove `{former}`"));
-                problems.add(
-                    &place,
-                    format!("`{former}` is the former name of `{since}`, which is also set"),
-                    help,
-                );
-            } else {
-                self.keys.insert((*since).to_owned(), (place, located));
-            }
         }
     }
 
@@ -253,16 +220,8 @@ pub struct Document<'d> {
 }
 
 impl<'d> Document<'d> {
-    /// Merges the file's table with the overrides. Reports unknown sections, and maps former key names to current ones.
-    pub fn new(
-        table: &'d DeTable<'d>,
-        overrides: &'d Values<'d>,
-        known: &[&str],
-        former: &[FormerKey],
-        problems: &mut Problems,
-    ) -> Self {
-        let former_of =
-            |section: &str| -> Vec<FormerKey> { former.iter().filter(|key| key.section == section).copied().collect() };
+    /// Merges the file's table with the overrides. Reports unknown sections.
+    pub fn new(table: &'d DeTable<'d>, overrides: &'d Values<'d>, known: &[&str], problems: &mut Problems) -> Self {
         let mut sections: BTreeMap<String, Entries<'d>> = BTreeMap::new();
         for (name, value) in table {
             let place = Location::File(name.span());
@@ -277,8 +236,7 @@ impl<'d> Document<'d> {
             }
             match value.get_ref() {
                 DeValue::Table(table) => {
-                    let mut entries = Entries::from_table(&format!("[{section}]"), table, place);
-                    entries.rename(&former_of(section), problems);
+                    let entries = Entries::from_table(&format!("[{section}]"), table, place);
                     sections.insert(section.to_owned(), entries);
                 }
                 other => problems.add(
@@ -301,12 +259,10 @@ impl<'d> Document<'d> {
                 problems.add(&place, format!("{section:?} is not a configuration section"), help);
                 continue;
             }
-            let renamed = former_of(section).into_iter().find(|renamed| renamed.former == key);
-            let key = renamed.map_or_else(|| key.clone(), |renamed| renamed.current.to_owned());
             sections
                 .entry(section.clone())
                 .or_insert_with(|| Entries::absent(&format!("[{section}]")))
-                .set(key, place, value);
+                .set(key.clone(), place, value);
         }
         Self { sections }
     }

@@ -5,10 +5,7 @@ use std::path::{Path, PathBuf};
 use toml::de::DeTable;
 
 use super::Invalid;
-use super::document::{Document, FormerKey, Location, Overrides, Problem, Problems};
-
-/// All renamed keys, so that files of earlier releases still load.
-const FORMER_KEYS: &[FormerKey] = &[];
+use super::document::{Document, Location, Overrides, Problem, Problems};
 
 /// Maximum size of a configuration file.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -68,7 +65,7 @@ pub(super) fn parse<C>(
         invalid(file, text, vec![problem])
     })?;
     let (overrides, mut problems) = (overrides.values(), Problems::default());
-    let mut document = Document::new(table.get_ref(), &overrides, sections, FORMER_KEYS, &mut problems);
+    let mut document = Document::new(table.get_ref(), &overrides, sections, &mut problems);
     let config = read(&mut document, &mut problems);
     problems.0.sort_by_key(|problem| match &problem.place {
         Location::File(range) => range.start,

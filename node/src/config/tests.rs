@@ -2,9 +2,6 @@
 
 use std::path::Path;
 
-use toml::de::DeTable;
-
-use super::document::FormerKey;
 use super::*;
 
 fn parse(text: &str, environment: &[(&str, &str)]) -> Result<Config, Box<Invalid>> {
@@ -227,43 +224,6 @@ fn no_input_makes_the_reader_panic() {
         let _ = parse(&good[..cut], &[]).map_err(|invalid| invalid.to_string());
         let _ = parse(&format!("{}\u{0}[[\u{e9}{}", &good[..cut], &good[cut..]), &[]).map_err(|i| i.to_string());
     }
-}
-
-#[test]
-fn renamed_key_is_read_by_its_former_name() {
-    use sections::LogLevel;
-
-    const FORMER: &[FormerKey] = &[FormerKey {
-        section: "log",
-        former: "verbosity",
-        current: "level",
-    }];
-    let read = |text: &str, environment: &[(&str, &str)]| {
-        let table = DeTable::parse(text).unwrap().into_inner();
-        let environment = environment
-            .iter()
-            .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-        let environment = Overrides::parse(environment);
-        let overrides = environment.values();
-        let mut problems = Problems::default();
-        let mut document = Document::new(&table, &overrides, SECTIONS, FORMER, &mut problems);
-        let log = Log::read(&document.take("log"), &mut problems);
-        let problems: Vec<String> = problems.0.into_iter().map(|problem| problem.message).collect();
-        (log.level, problems)
-    };
-    let good = |level: LogLevel| (level, Vec::new());
-    assert_eq!(read("[log]\nverbosity = \"debug\"", &[]), good(LogLevel::Debug));
-    assert_eq!(read("", &[("MESHKIT_LOG__VERBOSITY", "debug")]), good(LogLevel::Debug));
-    let newer = [("MESHKIT_LOG__LEVEL", "warn")];
-    assert_eq!(read("[log]\nverbosity = \"debug\"", &newer), good(LogLevel::Warn));
-    let (_, problems) = read("[log]\nverbosity = \"debug\"\nlevel = \"info\"", &[]);
-    assert_eq!(problems.len(), 1);
-    assert!(
-        problems[0].contains("`verbosity` is the former name of `level`"),
-        "{problems:?}"
-    );
-    let (_, problems) = read("[log]\nverbose = true", &[]);
-    assert!(problems[0].contains("unknown key `verbose`"), "{problems:?}");
 }
 
 #[test]

@@ -199,7 +199,7 @@ pub(crate) fn approvers_of_relaxed_rules(mesh: &MeshState, after: &Overrides) ->
 
 fn old_and_new_value(mesh: &MeshState, after: &Overrides, name: &str) -> Option<(u64, u64)> {
     let definition = DEFINITIONS.iter().find(|definition| definition.name == name)?;
-    let new = after.get(definition.stored_name()).copied();
+    let new = after.get(name).copied();
     Some((mesh.settings().get(name)?, new.unwrap_or(definition.default)))
 }
 

@@ -174,15 +174,14 @@ fn clear_sentences(guardrail: &mut v1::Guardrail) {
     guardrail.hint.clear();
 }
 
-/// Returns the explicitly set settings under their stored names. Defaults, ranges and descriptions depend on the
-/// release.
+/// Returns the explicitly set settings. Defaults, ranges and descriptions depend on the release.
 fn stored_settings(items: &[v1::Setting]) -> Vec<v1::Setting> {
     let set = items.iter().filter(|item| item.source() == Source::Set);
     let mut stored: Vec<v1::Setting> = set
         .map(|item| {
             let known = definition(&item.name);
             v1::Setting {
-                name: known.map_or(item.name.as_str(), |known| known.stored_name()).to_owned(),
+                name: item.name.clone(),
                 value: item.value,
                 // These settings have no numeric value, so their text is compared.
                 text: if [Config::WITNESS, TicketRule::ACTIONS, TicketRule::PATTERN].contains(&item.name.as_str()) {
@@ -196,8 +195,6 @@ fn stored_settings(items: &[v1::Setting]) -> Vec<v1::Setting> {
         })
         .collect();
     stored.sort_by(|one, other| one.name.cmp(&other.name));
-    // A renamed setting is shown under its former name as well.
-    stored.dedup();
     stored
 }
 

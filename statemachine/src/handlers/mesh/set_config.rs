@@ -6,7 +6,7 @@ use crate::{
     rebalance::policy,
     record::{
         Approvers, Config, DEFINITIONS, Definition, EXTRA_WEIGHT, EXTRA_WEIGHTS_MAX, Kind, Meta, Overrides, Settings,
-        stored_definition, weighted_scorer,
+        definition, weighted_scorer,
     },
 };
 
@@ -109,9 +109,9 @@ fn current_overrides(mesh: &MeshState) -> &Overrides {
     mesh.config().map_or(&NOTHING, |config| &config.overrides)
 }
 
-/// Returns the definition of a stored name, which may be the weight of a third-party scorer.
+/// Returns the definition of a setting, which may be the weight of a third-party scorer.
 fn definition_of(name: &str) -> Option<&'static Definition> {
-    stored_definition(name).or_else(|| weighted_scorer(name).map(|_| &EXTRA_WEIGHT))
+    definition(name).or_else(|| weighted_scorer(name).map(|_| &EXTRA_WEIGHT))
 }
 
 /// Checks the `rebalance.*` settings together. Below feature level 3 they have their defaults, which pass.
@@ -166,13 +166,10 @@ pub(in crate::handlers) fn put_config(
         return Ok(Effects::unchanged());
     }
     let differs = |name: &str| before.get(name) != overrides.get(name);
-    let known = DEFINITIONS.iter().map(Definition::stored_name);
+    let known = DEFINITIONS.iter().map(|definition| definition.name);
     let mut names: Vec<String> = known.filter(|name| differs(name)).map(str::to_owned).collect();
     let added = overrides.keys().filter(|name| !before.contains_key(*name));
-    let unknown = before
-        .keys()
-        .chain(added)
-        .filter(|name| stored_definition(name).is_none());
+    let unknown = before.keys().chain(added).filter(|name| definition(name).is_none());
     names.extend(unknown.filter(|name| differs(name)).cloned());
     names.extend((witness != mesh.witness()).then(|| Config::WITNESS.to_owned()));
     let after = Config {

@@ -35,8 +35,7 @@ pub struct FinalizeUpgrade {
     pub to: u32,
 }
 
-/// Changes some settings and resets others to their defaults. Other settings are kept. It uses the stored names of
-/// settings ([`Definition::stored_name`](crate::record::Definition::stored_name)).
+/// Changes some settings and resets others to their defaults. Other settings are kept.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SetConfig {
     /// Settings to set.

@@ -1,7 +1,7 @@
 //! The mesh's settings. Operators change them at runtime, and they are replicated so that all nodes agree.
 //!
 //! Every setting is one row of [`DEFINITIONS`], with name, range, default and description. Only non-default values are
-//! stored, so a setting added later immediately has its default. A renamed setting gets a row in [`FORMER_NAMES`].
+//! stored, so a setting added later immediately has its default. They are stored by name, so a released name stays.
 //! Stored settings that this release does not know are kept ([`Settings::unknown`]).
 
 use std::{collections::BTreeMap, sync::Arc};
@@ -106,12 +106,12 @@ macro_rules! settings {
         ];
 
         impl Settings {
-            /// Returns the non-default values, under their stored names.
+            /// Returns the non-default values.
             #[must_use]
             pub fn overrides(&self) -> Overrides {
                 let all = DEFINITIONS.iter().zip([$($(self.$field,)*)*]);
                 let changed = all.filter(|(definition, value)| *value != definition.default);
-                let changed = changed.map(|(definition, value)| (definition.stored_name().to_owned(), value));
+                let changed = changed.map(|(definition, value)| (definition.name.to_owned(), value));
                 changed.chain(self.unknown.clone()).chain(self.extra_weights.clone()).collect()
             }
 
@@ -125,8 +125,8 @@ macro_rules! settings {
             }
 
             fn set(&mut self, name: &str, value: u64) {
-                match stored_definition(name).map(|definition| definition.name) {
-                    $($(Some($name) => self.$field = value,)*)*
+                match name {
+                    $($($name => self.$field = value,)*)*
                     _ if weighted_scorer(name).is_some() => drop(self.extra_weights.insert(name.to_owned(), value)),
                     _ => drop(self.unknown.insert(name.to_owned(), value)),
                 }
@@ -319,40 +319,10 @@ impl Settings {
     }
 }
 
-/// Former names of settings, each with the current name. Users may give either.
-///
-/// A setting is always stored and proposed under the name that it was first released with. Nodes of different releases
-/// then agree, and no value is lost. If a setting has several former names, the oldest comes first.
-#[cfg(not(test))]
-pub const FORMER_NAMES: &[(&str, &str)] = &[];
-/// Renamed settings for this crate's unit tests.
-#[cfg(test)]
-pub const FORMER_NAMES: &[(&str, &str)] = &[
-    ("policy.lag", "policy.learner_lag"),
-    ("approvals.peers.remove", "approvals.peers.deregister"),
-];
-
-/// Looks up a definition by current or former name, at any feature level.
+/// Looks up a definition by name, at any feature level.
 #[must_use]
 pub fn definition(name: &str) -> Option<&'static Definition> {
-    let current = FORMER_NAMES.iter().find(|(former, _)| *former == name);
-    let name = current.map_or(name, |(_, current)| current);
     DEFINITIONS.iter().find(|definition| definition.name == name)
-}
-
-/// Looks up a definition by stored name, at any feature level.
-#[must_use]
-pub fn stored_definition(name: &str) -> Option<&'static Definition> {
-    definition(name).filter(|definition| definition.stored_name() == name)
-}
-
-impl Definition {
-    /// Returns the name under which the setting is stored and proposed.
-    #[must_use]
-    pub fn stored_name(&self) -> &'static str {
-        let former = FORMER_NAMES.iter().find(|(_, current)| *current == self.name);
-        former.map_or(self.name, |(former, _)| former)
-    }
 }
 
 impl Settings {
@@ -434,24 +404,6 @@ mod tests {
         for action in ["peers.drain", "peers.cordon", "ttl.", ""] {
             assert_eq!(settings.approvers(action, 3), Approvers::None, "{action}");
         }
-    }
-
-    #[test]
-    fn value_of_renamed_setting_counts_under_either_name() {
-        let overrides = Overrides::from([("policy.lag".to_owned(), 7), ("approvals.peers.remove".to_owned(), 2)]);
-        let settings = Settings::from_overrides(&overrides);
-        assert_eq!((settings.learner_lag_max, settings.unknown.len()), (7, 0));
-        assert_eq!(settings.approvers("peers.deregister", 3), Approvers::Admin);
-        assert_eq!(settings.overrides(), overrides, "it stays stored as it was");
-        for name in ["policy.lag", "policy.learner_lag"] {
-            assert_eq!(definition(name).unwrap().name, "policy.learner_lag");
-        }
-        assert!(
-            stored_definition("policy.learner_lag").is_none(),
-            "older nodes do not know it"
-        );
-        let refused = definition("policy.learner_lag").unwrap().check(u64::MAX).unwrap_err();
-        assert!(refused.detail().contains("`policy.lag` takes"), "{refused:?}");
     }
 
     #[test]

@@ -37,10 +37,7 @@ pub use self::{
     certificate::Certificate,
     checkpoint::Checkpoint,
     cluster::{Cluster, ClusterPhase, ClusterSpec, Fencing, PRIORITY_DEFAULT, PRIORITY_MAX},
-    config::{
-        Config, DEFINITIONS, Definition, FORMER_NAMES, Overrides, Settings, Unit as SettingUnit, definition,
-        stored_definition,
-    },
+    config::{Config, DEFINITIONS, Definition, Overrides, Settings, Unit as SettingUnit, definition},
     guardrail::{Guardrail, GuardrailRule, duration_text},
     joined::{JoinedProcess, Recovery},
     mesh::{Mesh, MeshSecret},

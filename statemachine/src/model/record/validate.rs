@@ -213,7 +213,7 @@ impl Definition {
     /// # Errors
     /// [`Rejection::InvalidArgument`] naming the setting and its range.
     pub fn check(&self, value: u64) -> Result<(), Rejection> {
-        self.check_named(self.stored_name(), value)
+        self.check_named(self.name, value)
     }
 
     /// Checks a value against the range. The rejection refers to the setting as `name`.
