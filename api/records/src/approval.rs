@@ -78,7 +78,7 @@ pub fn has_status(approval: &Approval, wanted: v1::approval::Status) -> bool {
     wanted == v1::approval::Status::Unspecified || status(approval.state) == wanted
 }
 
-/// The wording is fixed, because the released `mesh audit verify` compares it.
+/// Returns the next step for a request; empty if there is none.
 fn hint(approval: &Approval) -> String {
     if approval.waits_for_requester() {
         let (requester, action) = (approval.requester(), &approval.action);

@@ -3,7 +3,7 @@
 use proto::v1;
 use statemachine::{
     Change, Event, Hash, Outcome, Record, RecordedUnit, Unit,
-    record::{Approval, ApprovalState, Config, RebalancePolicy, definition},
+    record::{Approval, ApprovalState, RebalancePolicy},
 };
 
 use crate::{
@@ -11,62 +11,42 @@ use crate::{
     revocation, shard, time, topology,
 };
 
-/// The highest feature level of the first release.
-const FIRST_RELEASE: u32 = 2;
-
 /// Converts one revision to an audit record. `previous` is the chain's hash before it. If `canonical` is set, the
 /// record includes the hashed bytes.
 #[must_use]
 pub fn audit(recorded: &RecordedUnit, previous: Hash, canonical: bool) -> v1::AuditRecord {
-    let (shown, canonical) = match canonical {
-        true => (unit_record_to_verify(&recorded.unit), recorded.bytes.to_vec()),
-        false => (unit_record(&recorded.unit), Vec::new()),
-    };
+    let mut shown = unit_record(&recorded.unit);
+    if canonical {
+        shown.canonical = recorded.bytes.to_vec();
+        omit_unverifiable_fields(&mut shown);
+    }
+
     v1::AuditRecord {
         hash: recorded.chain.to_string(),
         previous_hash: previous.to_string(),
-        canonical,
         ..shown
     }
 }
 
-/// Converts a unit exactly as the first release does, for display beside its canonical bytes.
+/// Leaves out a peer's `stopped`, and a namespace's rules for the rebalancer if they are the defaults.
 ///
-/// The first release's `mesh audit verify` compares every sentence and setting with its own conversion of these bytes.
-/// Settings and namespace rules added later are shown only if they are set.
-#[must_use]
-pub fn unit_record_to_verify(unit: &Unit) -> v1::AuditRecord {
+/// `mesh audit verify` of 0.5.0 expects both to be absent beside the canonical bytes, and otherwise calls the trail broken.
+fn omit_unverifiable_fields(shown: &mut v1::AuditRecord) {
     use v1::audit_record::record::Record as Form;
-    let mut shown = unit_record(unit);
-    if let Outcome::Rejected(rejection) = &unit.outcome {
-        shown.detail = rejection.detail_at(FIRST_RELEASE);
-    }
     let records = shown
         .changes
         .iter_mut()
         .flat_map(|change| [&mut change.before, &mut change.after]);
     for record in records.flatten() {
-        if let Some(Form::Config(config)) = &mut record.record {
-            config.items.retain(|item| {
-                let is_later = item.name == Config::WITNESS
-                    || item.unit == crate::TEXT_UNIT
-                    || definition(&item.name).is_some_and(|known| known.level > FIRST_RELEASE);
-                !is_later || item.source() == v1::setting::Source::Set
-            });
-        }
-        // Exports of releases up to 0.3.0 have peers that left, without this flag.
-        if let Some(Form::Peer(peer)) = &mut record.record {
-            peer.stopped = false;
-        }
-        if let Some(Form::Namespace(namespace)) = &mut record.record {
-            let defaults = rebalance_policy(&RebalancePolicy::default());
-            namespace.rebalance.take_if(|rules| *rules == defaults);
-            if namespace.ownership() == v1::namespace::Ownership::Exclusive {
-                namespace.set_ownership(v1::namespace::Ownership::Unspecified);
+        match &mut record.record {
+            Some(Form::Peer(peer)) => peer.stopped = false,
+            Some(Form::Namespace(namespace)) => {
+                let defaults = rebalance_policy(&RebalancePolicy::default());
+                namespace.rebalance.take_if(|rules| *rules == defaults);
             }
+            _ => {}
         }
     }
-    shown
 }
 
 /// Converts a unit to an audit record without hashes and canonical bytes.

@@ -53,7 +53,7 @@ fn witness(config: &Config) -> v1::Setting {
     }
 }
 
-/// The `unit` of a setting whose value is the free text in its `choice`, which clients of all releases show.
+/// The `unit` of a setting whose value is the free text in its `choice`.
 pub const TEXT_UNIT: &str = "text";
 
 fn ticket_settings(rule: &TicketRule) -> impl Iterator<Item = v1::Setting> {

@@ -22,7 +22,7 @@ use prost_types::Timestamp;
 use statemachine::{MeshState, record::Checkpoint};
 
 pub use approval::{approval, approvers, has_status};
-pub use audit::{audit, change, record, unit_record, unit_record_to_verify, unit_record_without_changes};
+pub use audit::{audit, change, record, unit_record, unit_record_without_changes};
 pub use cluster::{cluster, cluster_phase};
 pub use config::{ADDRESS_UNIT, TEXT_UNIT, UNKNOWN_UNIT, choice, config, setting_text};
 pub use namespace::{hand_off, namespace, namespace_phase, ownership};

@@ -12,7 +12,6 @@ use std::io::{self, BufRead, Read as _};
 use prost_types::Timestamp;
 use proto::v1::{AuditCheckpoint, AuditRecord, ListAuditRecordsRequest};
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 use statemachine::codec::Format;
 
 use super::{PAGE, Report, Signers, Verification, broken_trail, chain::Chain, fault_error, list_checkpoints};
@@ -297,52 +296,10 @@ fn parse_message<M: prost::Message + prost::Name + Default>(text: &str) -> Resul
 
 pub(super) fn write_line<M: prost::Message + prost::Name>(head: &str, message: &M, lines: &mut String) -> Result<()> {
     let text = proto::json::to_string(message).map_err(|error| write_error(&error.to_string()))?;
-    let text = without_later_fields(text).map_err(|error| write_error(&error.to_string()))?;
     lines.push_str(head);
     lines.push_str(&text);
     lines.push_str("}\n");
     Ok(())
-}
-
-/// Leaves out fields that were added since the first release, whose `mesh audit verify` refuses unknown fields.
-fn without_later_fields(text: String) -> serde_json::Result<String> {
-    // The trail never has endpoints or shard counts. Users' text cannot match, because JSON escapes its quotes.
-    let text = text.replace(r#","ownerEndpoints":[]"#, "");
-    let text = text.replace(r#","apiEndpoints":[],"operation":"""#, "");
-    let text = text.replace(r#","shardCount":0"#, "");
-    let text = text.replace(r#","readers":[]"#, "");
-    let text = text.replace(r#","readerEndpoints":[]"#, "");
-    let text = text.replace(r#","stopped":false"#, "");
-    // These two names can also be keys of labels, so they are removed by their path.
-    if !text.contains(r#""text":"#) && !text.contains(r#""service":"#) {
-        return Ok(text);
-    }
-    let mut record: Value = serde_json::from_str(&text)?;
-    let changes = record.pointer_mut("/changes").and_then(Value::as_array_mut);
-    for change in changes.into_iter().flatten() {
-        for side in ["before", "after"] {
-            change.get_mut(side).into_iter().for_each(remove_later_fields);
-        }
-    }
-    serde_json::to_string(&record)
-}
-
-/// Keeps a service and affinity ownership: they need feature level 3, which the first release cannot decode anyway.
-fn remove_later_fields(record: &mut Value) {
-    let settings = record.pointer_mut("/config/items").and_then(Value::as_array_mut);
-    for setting in settings.into_iter().flatten().filter_map(Value::as_object_mut) {
-        setting.remove("text");
-    }
-    for kind in ["peer", "namespace"] {
-        if let Some(fields) = record.get_mut(kind).and_then(Value::as_object_mut) {
-            fields.retain(|name, value| {
-                !matches!(
-                    (name.as_str(), value.as_str()),
-                    ("service", Some("")) | ("ownership", Some("OWNERSHIP_EXCLUSIVE"))
-                )
-            });
-        }
-    }
 }
 
 pub(super) fn encode_frame(frame: &Frame) -> Result<String> {

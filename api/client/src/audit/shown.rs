@@ -68,7 +68,7 @@ pub(super) enum Comparison {
 
 /// Compares a readable form with `unit`.
 pub(super) fn compare(unit: &Unit, shown: &v1::AuditRecord) -> Comparison {
-    let hashed = api_records::unit_record_to_verify(unit);
+    let hashed = api_records::unit_record(unit);
     // No `..`, so that a new field in the contract must be handled here. An archive may lack it.
     let v1::AuditRecord {
         revision,

@@ -1,4 +1,4 @@
-//! Rules that keep shards from moving. Only numbers are stored, but audit records show the sentences, so released ones stay.
+//! Rules that keep shards from moving. Only numbers are stored, so any release may change the sentences.
 
 use serde::{Deserialize, Serialize};
 use statemachine_rules::range::format_hash;

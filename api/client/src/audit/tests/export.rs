@@ -2,12 +2,6 @@
 
 use std::io::Cursor;
 
-use proto::v1::{
-    self,
-    audit_record::{Change, Record, record::Record as Form},
-    namespace::Ownership,
-};
-
 use super::{
     super::{
         Report, Result,
@@ -69,36 +63,6 @@ fn export_verifies_offline() {
     assert!(verify(&ca, &file(&records[4..8], &checkpoints), &[forged]).is_err());
     let other = Authority::new();
     assert!(verify(&other, &file(&records, &checkpoints), &[]).is_err());
-}
-
-#[test]
-fn export_has_service_and_ownership_only_if_they_are_set() {
-    let counts = |service: &str, ownership: Ownership| {
-        let peer = Form::Peer(v1::Peer {
-            service: service.into(),
-            labels: [("service".to_owned(), String::new())].into(),
-            ..v1::Peer::default()
-        });
-        let namespace = Form::Namespace(v1::Namespace {
-            service: service.into(),
-            ownership: ownership.into(),
-            ..v1::Namespace::default()
-        });
-        let changes = [peer, namespace, Form::Shard(v1::Shard::default())].map(|record| Change {
-            before: Some(Record { record: Some(record) }),
-            ..Change::default()
-        });
-        let record = AuditRecord {
-            changes: changes.into(),
-            ..AuditRecord::default()
-        };
-        let text = file(&[record], &[]);
-        assert!(text.contains(r#""labels":{"service":""}"#), "{text}");
-        assert!(!text.contains("shardCount"), "{text}");
-        ["\"service\"", "\"ownership\""].map(|name| text.matches(name).count())
-    };
-    assert_eq!(counts("", Ownership::Exclusive), [1, 0]);
-    assert_eq!(counts("orders", Ownership::Affinity), [3, 1]);
 }
 
 #[test]
