@@ -434,6 +434,32 @@ fn expired_and_stale_requests_are_ended() {
 }
 
 #[test]
+fn request_that_would_be_refused_stores_the_message_at_level_6_and_the_code_from_level_7() {
+    let message = "it would be refused: cluster `c1` would be left with 0 active peers; at least 9 have to stay";
+    let code = "it would be refused with the error `active_peers_low`";
+    // With two approvers, the first approval only checks the request. With one, it executes the request.
+    for rule in [Approvers::Admin, Approvers::TwoAdmins] {
+        for (level, stored) in [(6, message), (7, code)] {
+            let mut world = World::at_level(level);
+            world.run(register(1)).unwrap();
+            world.run(set("approvals.peers.drain", rule as u64)).unwrap();
+            let id = stage(&mut world, "alice", drain(1));
+            world.run(set("policy.peers_active_min", 9)).unwrap();
+
+            let rejection = decide(&mut world, "bob", approve(&id, Scope::Admin)).unwrap_err();
+            let (approval, why) = (id.clone(), stored.to_owned());
+            assert_eq!(rejection, Rejection::ApprovalStale { approval, why });
+
+            // The hint leads to the request, which shows the whole message at every level.
+            assert!(rejection.hint().contains(&format!("`mesh approvals get {id}`")));
+            let mesh = &world.state.mesh;
+            let shown = staging::replan(mesh, mesh.approval(&id).unwrap()).unwrap_err();
+            assert_eq!(shown.to_string(), message);
+        }
+    }
+}
+
+#[test]
 fn relaxing_a_rule_requires_its_approvers() {
     let mut world = world(Approvers::TwoAdmins);
     // No rule covers settings yet, so tightening a rule or changing another setting applies at once.

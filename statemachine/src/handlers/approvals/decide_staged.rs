@@ -4,7 +4,7 @@ use super::approver::{check_another_person, check_not_counted, check_scope};
 use crate::{
     ApprovalId, ApproveStaged, Effects, EndStaged, Event, Handler, Record, RejectStaged, Rejection, Rule, View, check,
     record::{Approval, ApprovalState, Decision, Kind, Scope},
-    staging,
+    staging::{self, StaleRequest},
 };
 
 /// Maximum number of requests that one command ends.
@@ -56,10 +56,10 @@ impl Handler for ApproveStaged {
         };
         if approval.approval_count() < approval.approvers.count() {
             // Do not collect approvals for a request that can no longer be executed.
-            check_fresh(view, staging::replan(view.mesh, &approval))?;
+            check_fresh(view, &self.id, staging::replan(view.mesh, &approval))?;
             return Ok(Effects::default().event(given).put(Record::Approval(approval.into())));
         }
-        let mut effects = check_fresh(view, staging::execute(view, &approval))?;
+        let mut effects = check_fresh(view, &self.id, staging::execute(view, &approval))?;
         effects.events.insert(0, given);
         approval.detail = staging::executed_detail(&approval);
         if approval.command.handler().is_applied_by_proposer() {
@@ -188,15 +188,14 @@ fn decidable_request<'a>(view: &View<'a>, id: &ApprovalId) -> Result<&'a Approva
         }
     })?;
     if state == ApprovalState::Stale {
-        let why = found.detail.clone();
-        let approval = id.clone();
-        return check_fresh(view, Err(Rejection::ApprovalStale { approval, why }));
+        return check_fresh(view, id, Err(StaleRequest::Changed(found.detail.clone())));
     }
     Ok(found)
 }
 
 /// Records the check that a request would still have its original effects.
-fn check_fresh<T>(view: &View<'_>, planned: Result<T, Rejection>) -> Result<T, Rejection> {
+fn check_fresh<T>(view: &View<'_>, id: &ApprovalId, planned: Result<T, StaleRequest>) -> Result<T, Rejection> {
+    let planned = planned.map_err(|stale| stale.into_rejection(id.clone(), view.mesh.feature_level()));
     let checked = planned.as_ref().map(drop).map_err(Clone::clone);
     view.check_result(check::APPROVAL_FRESH, checked)?;
     planned

@@ -19,6 +19,8 @@ pub const STAGED_BYTES_MAX: usize = 64 * 1024;
 const CHANGES_MAX: usize = crate::CHANGES_MAX - 3;
 /// The feature level from which a repeated request replaces the reason and the ticket of the pending one.
 const AMEND_LEVEL: u32 = 4;
+/// The feature level from which apply stores the code of a rejection that makes a request stale, instead of its message.
+const REFUSAL_CODE_LEVEL: u32 = 7;
 
 /// The result of applying the approval rules to a request.
 pub(crate) enum StagingResult {
@@ -265,31 +267,47 @@ fn read_versions(mesh: &MeshState, target: Option<(Kind, String)>, effects: &Eff
     reads
 }
 
-/// Returns the reason why a request is stale if it would be rejected now.
-fn refusal_reason(mesh: &MeshState, rejection: &Rejection) -> String {
-    format!("it would be refused: {}", rejection.detail_at(mesh.feature_level()))
+/// The reason why a staged request can no longer be executed. It displays in the wording of this release.
+#[derive(Debug, thiserror::Error)]
+pub enum StaleRequest {
+    /// A record has changed, or the effects differ. Apply stores the text.
+    #[error("{0}")]
+    Changed(String),
+    /// The request's command would be rejected.
+    #[error("it would be refused: {}", .0.detail())]
+    Refused(Rejection),
+}
+
+impl StaleRequest {
+    /// Returns the rejection that apply stores for an attempt to approve the request. Nodes hash its text.
+    pub(crate) fn into_rejection(self, approval: ApprovalId, level: u32) -> Rejection {
+        let why = match self {
+            Self::Changed(why) => why,
+            Self::Refused(rejection) => match level {
+                REFUSAL_CODE_LEVEL.. => format!("it would be refused with the error `{}`", rejection.code()),
+                _ => format!("it would be refused: {}", rejection.detail_at(level)),
+            },
+        };
+        Rejection::ApprovalStale { approval, why }
+    }
 }
 
 /// Recomputes a request's effects on the current state, with the position and time of its staging. The records have no
 /// version or times yet.
 ///
 /// # Errors
-/// [`Rejection::ApprovalStale`] if a record has changed, the effects differ, or the request would be rejected.
-pub fn replan(mesh: &MeshState, approval: &Approval) -> Result<Effects, Rejection> {
-    let stale = |why: String| Rejection::ApprovalStale {
-        approval: approval.id.clone(),
-        why,
-    };
+/// A record has changed, the effects differ, or the request would be rejected.
+pub fn replan(mesh: &MeshState, approval: &Approval) -> Result<Effects, StaleRequest> {
     if let Some(why) = mesh.why_stale(approval) {
-        return Err(stale(why));
+        return Err(StaleRequest::Changed(why));
     }
-    let effects = plan_as_staged(mesh, approval).map_err(|rejection| stale(refusal_reason(mesh, &rejection)))?;
+    let effects = plan_as_staged(mesh, approval).map_err(StaleRequest::Refused)?;
     // The effects were hashed at the feature level of the staging.
     if !Format::Record
         .levels()
         .any(|level| digest(level, &effects) == approval.effects)
     {
-        return Err(stale(
+        return Err(StaleRequest::Changed(
             "it would come to something else than when it was asked for".to_owned(),
         ));
     }
@@ -311,17 +329,14 @@ fn plan_as_staged(mesh: &MeshState, approval: &Approval) -> Result<Effects, Reje
 ///
 /// # Errors
 /// As [`replan`].
-pub(crate) fn execute(view: &View<'_>, approval: &Approval) -> Result<Effects, Rejection> {
+pub(crate) fn execute(view: &View<'_>, approval: &Approval) -> Result<Effects, StaleRequest> {
     replan(view.mesh, approval)?;
     let as_requester = View {
         origin: &approval.origin,
         ..*view
     };
     let effects = approval.command.handler().validate(&as_requester);
-    effects.map_err(|rejection| Rejection::ApprovalStale {
-        approval: approval.id.clone(),
-        why: refusal_reason(view.mesh, &rejection),
-    })
+    effects.map_err(StaleRequest::Refused)
 }
 
 impl Approval {

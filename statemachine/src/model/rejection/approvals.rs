@@ -13,7 +13,9 @@ macro_rules! approvals {
         } => {
             code: "approval_stale",
             detail: format!("request `{approval}` is not what would happen now: {why}"),
-            hint: "review the change; the requester must then run the same command again",
+            hint: format!(
+                "`mesh approvals get {approval}` shows the full reason; the requester must then run the same command again"
+            ),
             measure: (why, "what was approved"),
         }
 

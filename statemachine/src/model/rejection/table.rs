@@ -6,7 +6,8 @@
 ///
 /// - `code`: the stable name. `proto::codes::Code::of` maps it to the HTTP status, gRPC status and exit code.
 /// - `retryable`: optional, `false` by default.
-/// - `detail`: a `String` or `&str`. Write `detail(level):` if the wording depends on the feature level.
+/// - `detail`: a `String` or `&str`. To reword a rejection of feature level 6 or below, write `detail(level):`, and keep
+///   the wording of those levels.
 /// - `hint`: a `String` or `&str`.
 /// - `measure`: the measured value and the limit, as a pair of `Display` values.
 macro_rules! rejections {
@@ -53,7 +54,8 @@ macro_rules! rejections {
 
             /// Describes the rejection in the wording of a feature level.
             ///
-            /// Apply stores this sentence in requests for approval, and nodes hash it. A released level's wording stays.
+            /// Up to feature level 6, apply stores this sentence when it refuses to execute a staged request, and nodes hash
+            /// it. So the wording at those levels stays. From level 7 on, apply stores the code.
             #[must_use]
             pub fn detail_at(&self, level: u32) -> String {
                 match self {

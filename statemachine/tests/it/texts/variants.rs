@@ -1,4 +1,5 @@
-//! Pins the text of every rejection. A staged request that would be rejected stores this text.
+//! Pins the text of every rejection up to feature level 6. At those levels, apply stores the text when a staged request
+//! would be rejected, so a replayed entry must produce it again.
 
 use std::{collections::BTreeSet, fmt::Write as _};
 
