@@ -9,7 +9,7 @@ use crate::{
     app::App,
     failure::Failure,
     mutation::MutationArgs,
-    output::{Format, config::format_with_unit, format_count, sanitize, time::rfc3339},
+    output::{Format, config::format_with_unit, format_count, time::rfc3339},
     prompt,
 };
 
@@ -58,9 +58,7 @@ pub fn warning(config: &Config) -> Option<String> {
 fn describe_retention(config: &Config) -> String {
     let settings = config.items.iter().filter(|setting| setting.value > 0);
     let settings = settings.filter(|setting| setting.name.starts_with("retention.history"));
-    let settings: Vec<String> = settings
-        .map(|setting| format!("{} = {}", sanitize(&setting.name), format_with_unit(setting)))
-        .collect();
+    let settings: Vec<String> = settings.map(format_with_unit).collect();
     match settings.is_empty() {
         true => "This".to_owned(),
         false => settings.join(" with "),

@@ -35,7 +35,7 @@ pub enum Verb {
 fn print_values(app: &mut App<'_>, config: &Config, is_selected: impl Fn(&Setting) -> bool) -> Result<(), Failure> {
     if matches!(app.format(), Format::Table | Format::Wide) {
         for setting in config.items.iter().filter(|setting| is_selected(setting)) {
-            app.print_line(&format!("{} = {}", sanitize(&setting.name), format_with_unit(setting)))?;
+            app.print_line(&format_with_unit(setting))?;
         }
         for note in config.lease_change.iter().flat_map(|change| &change.notes) {
             app.print_line(&sanitize(note))?;

@@ -149,7 +149,7 @@ async fn offers(context: &Context) -> Result<Vec<Offer>, Failure> {
         let endpoint = endpoint.to_string();
         attempts.push(Attempt { endpoint, why });
     }
-    let hint = "check the `endpoints` and `ca` of the context; nodes of release 0.2.0 and earlier have no sign-on";
+    let hint = "check the `endpoints` and `ca` of the context";
     Err(Error::cannot_connect(attempts).with_hint(hint).into())
 }
 

@@ -6,10 +6,9 @@ mod list;
 mod promote;
 mod remove;
 
-use api_client::{Answer, Error};
+use api_client::Answer;
 use clap::Subcommand;
-use proto::v1::{GetStatusRequest, ListMembersResponse};
-use tonic::Code;
+use proto::v1::ListMembersResponse;
 
 use crate::{
     app::App,
@@ -17,9 +16,6 @@ use crate::{
     failure::Failure,
     output::{Format, json, members},
 };
-
-/// The first feature level with read-only nodes.
-const READ_ONLY_LEVEL: u32 = 4;
 
 /// Subcommands of `mesh members`.
 #[derive(Debug, Subcommand)]
@@ -44,25 +40,6 @@ pub async fn run(app: &mut App<'_>, verb: Verb) -> Result<(), Failure> {
         Verb::Add(args) => add::run(app, args).await,
         Verb::Promote(args) => promote::run(app, args).await,
         Verb::Remove(args) => remove::run(app, args).await,
-    }
-}
-
-/// Refuses `--read-only` while a node of an older release may lead. It would ignore the flag, and add a plain learner.
-async fn check_role_is_known(app: &mut App<'_>, read_only: bool) -> Result<(), Failure> {
-    if !read_only {
-        return Ok(());
-    }
-    let client = app.client()?;
-    match client.get_status(GetStatusRequest {}).await?.message.feature_level {
-        READ_ONLY_LEVEL.. => Ok(()),
-        level => Err(Failure::from(Error::local(
-            "feature_level_too_low",
-            Code::FailedPrecondition,
-            format!(
-                "cannot add a read-only node: it needs feature level {READ_ONLY_LEVEL}, and the mesh is at {level}"
-            ),
-            "upgrade all nodes, and run `mesh upgrade finalize`",
-        ))),
     }
 }
 

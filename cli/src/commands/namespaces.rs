@@ -3,11 +3,11 @@
 mod create;
 pub(super) mod delete;
 mod get;
-pub(super) mod lease;
+mod lease;
 mod list;
 mod policy;
 mod rebalance;
-pub(super) mod requests;
+mod requests;
 pub(super) mod reshape;
 pub(super) mod spec;
 

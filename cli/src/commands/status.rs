@@ -112,7 +112,7 @@ fn keep_service(status: &mut Status, name: &str) {
     }
 }
 
-/// Returns the table of services, or the reason for its absence. Older nodes have no such table.
+/// Returns the table of services, or the reason for its absence.
 async fn list_services(client: &Client, display: DisplayOptions) -> String {
     let request = ListServicesRequest {
         limit: PAGE_MAX,
@@ -124,7 +124,6 @@ async fn list_services(client: &Client, display: DisplayOptions) -> String {
     };
     match client.call::<ListServices>(request, options).await {
         Ok(response) => output::services::render_worst(response.message, display),
-        Err(error) if error.code() == "unimplemented" => String::new(),
         Err(error) if error.code() == "not_active" => "only the active cluster lists the services\n".to_owned(),
         Err(error) => format!("cannot list the services: {}\n", sanitize(error.detail())),
     }

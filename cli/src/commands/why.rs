@@ -8,7 +8,7 @@ use api_client::shards::key_hash;
 use jiff::tz::TimeZone;
 use proto::v1::ExplainKeyRequest;
 
-use crate::{app::App, failure::Failure, listing, output::why, services::explain_unimplemented, values};
+use crate::{app::App, failure::Failure, listing, output::why, values};
 
 /// Arguments of `mesh why`.
 #[derive(Debug, clap::Args)]
@@ -46,12 +46,7 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         }),
         since: args.since.map(values::proto_duration),
     };
-    let timeline = app
-        .client()?
-        .explain_key(request)
-        .await
-        .map_err(explain_unimplemented)?
-        .message;
+    let timeline = app.client()?.explain_key(request).await?.message;
     let name = format!("key/{}/{}", timeline.namespace, timeline.key_hash);
     listing::show_response(app, &timeline, &name, |display| {
         why::timeline(&args.text, &timeline, display)

@@ -31,13 +31,9 @@ fn format_value(value: u64, unit: &str) -> String {
     }
 }
 
-/// Returns a setting's value with its unit: `3.6 s`. Falls back to [`format_setting`] for older nodes, which do not
-/// send it.
+/// Returns a setting's name, and its value with the unit: `retention.history = 3.6 s`.
 pub fn format_with_unit(setting: &Setting) -> String {
-    match setting.text.as_str() {
-        "" => format_setting(setting),
-        text => sanitize(text).into_owned(),
-    }
+    format!("{} = {}", sanitize(&setting.name), sanitize(&setting.text))
 }
 
 /// Returns a setting's value as users write it: a choice's name, a duration or a number.

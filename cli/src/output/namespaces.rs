@@ -23,7 +23,7 @@ pub fn phase(phase: namespace::Phase) -> Text {
     }
 }
 
-/// Returns the ownership policy as `--ownership` spells it. Older nodes send none, and have only exclusive namespaces.
+/// Returns the ownership policy as `--ownership` spells it.
 fn ownership(namespace: &Namespace) -> Text {
     Text::new(match namespace.ownership() {
         namespace::Ownership::Unspecified | namespace::Ownership::Exclusive => "exclusive",
@@ -78,7 +78,7 @@ fn requests(namespace: &Namespace) -> Vec<(&'static str, Text)> {
         .collect()
 }
 
-/// Returns the namespace's rules for the rebalancer, in the words of their flags. Older nodes send none.
+/// Returns the namespace's rules for the rebalancer, in the words of their flags.
 fn rebalance(namespace: &Namespace) -> Vec<(&'static str, Text)> {
     let Some(rules) = &namespace.rebalance else {
         return Vec::new();

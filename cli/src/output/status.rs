@@ -18,43 +18,15 @@ pub fn unhealthy_reason(status: &Status) -> Option<(String, String)> {
 
 /// Returns why nothing can be committed, and what to do.
 pub fn outage(status: &Status) -> Option<(String, String)> {
-    let seen_by = format!("as node {} sees it", status.answered_by);
-    if !status.unhealthy_reason.is_empty() {
-        let hint = format!(
-            "{}; query another node with --endpoints to see whether this one is cut off",
-            status.unhealthy_hint
-        );
-        return Some((format!("{}, {seen_by}", status.unhealthy_reason), hint));
+    if status.unhealthy_reason.is_empty() {
+        return None;
     }
-    // A node of an older release does not say why.
-    let mut reasons = Vec::new();
-    if !status.quorum {
-        let (voters, needed) = (voter_count(status), status.voters_needed);
-        reasons.push(match status.voters_reachable {
-            // Only the leader knows how many voters respond.
-            0 => format!("no quorum ({needed} of {voters} voters are needed)"),
-            reachable => format!("no quorum ({reachable} of {voters} voters respond, {needed} are needed)"),
-        });
-    }
-    if status.leader.is_none() {
-        reasons.push("no leader".to_owned());
-    }
-    let few = (1..status.voters_needed).contains(&status.voters_reachable);
-    let hint = match few {
-        true => "start the missing nodes; query another node with --endpoints to see whether this one is cut off",
-        false => "query another node with --endpoints to see whether this one is cut off",
-    };
-    (!reasons.is_empty()).then(|| (format!("{}, {seen_by}", reasons.join(" and ")), hint.to_owned()))
-}
-
-/// Returns true if a mesh that commits has a problem. A node of an older release reports no health.
-fn is_degraded(status: &Status) -> bool {
-    let shards = status.shards.unwrap_or_default();
-    let is_missing = |node: &Node| node.voter && (node.role() == node::Role::Unreachable || node.rebuild.is_some());
-    match status.health.as_str() {
-        "" => status.nodes.iter().any(is_missing) || shards.unowned > 0 || shards.owned_by_silent > 0,
-        health => health != "healthy",
-    }
+    let reason = format!("{}, as node {} sees it", status.unhealthy_reason, status.answered_by);
+    let hint = format!(
+        "{}; query another node with --endpoints to see whether this one is cut off",
+        status.unhealthy_hint
+    );
+    Some((reason, hint))
 }
 
 /// Returns the progress of a snapshot transfer to the node, if one is running.
@@ -96,7 +68,7 @@ pub fn render(
         Some(remarks) if problems.is_empty() => format!(", with {remarks}"),
         Some(remarks) => format!("; see also the {remarks} below"),
     };
-    let (colour, health) = match (unhealthy_reason(status), is_degraded(status)) {
+    let (colour, health) = match (unhealthy_reason(status), status.health != "healthy") {
         (Some(_), _) => (style::RED, format!("UNHEALTHY{problems}")),
         (None, true) => (style::YELLOW, format!("degraded{problems}{suffix}")),
         (None, false) if suffix.is_empty() => (style::GREEN, "healthy".to_owned()),
@@ -228,13 +200,11 @@ fn summary(status: &Status, transport: &str, display: DisplayOptions) -> Vec<(&'
             format!("{}, epoch {}", status.revision, status.epoch).into(),
         ),
         ("peers", peers(status)),
+        ("shards", shards(status)),
         ("operations", format!("{} running", status.operations_running).into()),
         ("alarms", alarms),
         ("answered by", format!("node {}", status.answered_by).into()),
     ];
-    if let Some(shards) = shards(status) {
-        lines.insert(4, ("shards", shards));
-    }
     if !status.role.is_empty() {
         lines.insert(0, ("role", cluster_role(status)));
     }
@@ -294,9 +264,9 @@ fn peers(status: &Status) -> Text {
     }
 }
 
-/// Returns `96 (95 active, 1 disabled); 4 unserved`, or `None` for an older node.
-fn shards(status: &Status) -> Option<Text> {
-    let shards = status.shards?;
+/// Returns `96 (95 active, 1 disabled); 4 unserved`.
+fn shards(status: &Status) -> Text {
+    let shards = status.shards.unwrap_or_default();
     let by_status = [
         (shards.active, "active"),
         (shards.moving, "moving"),
@@ -324,7 +294,7 @@ fn shards(status: &Status) -> Option<Text> {
     };
     let is_healthy = unowned.is_empty() && unserved.is_empty() && silent.is_empty();
     let text = Text::from(format!("{}{unserved}{unowned}{silent}", format_with_total(&by_status)));
-    Some(if is_healthy { text } else { text.styled(style::YELLOW) })
+    if is_healthy { text } else { text.styled(style::YELLOW) }
 }
 
 fn sum(kinds: &[(u32, &str)]) -> u32 {

@@ -100,26 +100,10 @@ async fn critical_finding_makes_status_exit_1_in_every_format() {
 }
 
 #[tokio::test]
-async fn status_of_an_older_node_without_findings_is_still_degraded() {
-    let status = Status {
-        health: String::new(),
-        findings: Vec::new(),
-        ..records::status()
-    };
-    let server = Fake::default();
-    server.says("GetStatus", [Reply::ok(&status)]);
-    let ran = mesh(&server, "status").await;
-    assert!(
-        ran.exit == 0 && ran.out.contains(": degraded, with alarms\n"),
-        "{}",
-        ran.out
-    );
-}
-
-#[tokio::test]
 async fn status_says_that_nothing_commits_if_an_answering_voter_cannot_count() {
     let mut status = records::status();
     status.quorum = false;
+    status.unhealthy_reason = "node 2 is being rebuilt, and node 3 does not respond".into();
     status.nodes[1].rebuild = Some(Rebuild::default());
     let server = Fake::default();
     server.says("GetStatus", [Reply::ok(&status)]);

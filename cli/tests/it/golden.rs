@@ -125,6 +125,8 @@ async fn an_unhealthy_mesh_exits_1_and_says_why() {
         quorum: false,
         leader: None,
         voters_reachable: 1,
+        unhealthy_reason: "a quorum needs 2 of the 3 voters, and only node 2 responds".into(),
+        unhealthy_hint: "start the missing nodes".into(),
         ..records::status()
     };
     node.says("GetStatus", [Reply::ok(&status)]);

@@ -78,11 +78,3 @@ async fn misspelt_place_or_none_beside_a_rule_is_a_usage_error_and_changes_nothi
         assert!(node.requests::<()>("SetNamespacePolicy").is_empty());
     }
 }
-
-#[tokio::test]
-async fn rules_that_an_older_node_ignores_are_an_error() {
-    for verb in ["create orders --shards 4", "policy orders --moves-max 2"] {
-        let ran = mesh(&node_with(None), &format!("namespaces {verb} --key path:1")).await;
-        assert!(ran.exit == 2 && ran.err.contains("ignores them"), "{verb}: {}", ran.err);
-    }
-}

@@ -38,22 +38,3 @@ async fn service_and_ownership_are_sent_and_shown() {
     let sent: CreateNamespaceRequest = node.asked()[0].message();
     assert_eq!((sent.service.as_str(), sent.ownership()), ("shop", Ownership::Affinity));
 }
-
-#[tokio::test]
-async fn service_or_affinity_that_an_older_node_ignores_is_an_error() {
-    let node = Fake::default();
-    node.says("CreateNamespace", [Reply::at(&namespace(), 41)]);
-    for (flags, is_lost) in [
-        ("--service shop", true),
-        ("--ownership affinity --wait", true),
-        ("--ownership exclusive", false),
-    ] {
-        let ran = mesh(&node, &format!("namespaces create orders --shards 4 {flags}")).await;
-        assert_eq!(
-            (ran.exit != 0, ran.err.contains("ignores them")),
-            (is_lost, is_lost),
-            "{flags}: {}",
-            ran.err
-        );
-    }
-}

@@ -1,12 +1,13 @@
 //! `mesh services`, and the served state in other commands.
 
 use proto::v1::{
-    ListServicesResponse, ListShardsResponse, Service, Serving, Shard, Status,
+    ListServicesResponse, Problem, Service, Serving, Shard, Status,
     service::{Move, Outage, Peers, Sample, Traffic},
     serving::State,
     shard,
     status::Finding,
 };
+use tonic::Code;
 
 use crate::{
     fake::{Fake, Reply},
@@ -188,27 +189,20 @@ async fn status_of_a_service_blames_it_only_for_its_own_findings() {
 }
 
 #[tokio::test]
-async fn node_without_services_is_named_and_gets_no_filter_to_ignore() {
+async fn list_for_a_misspelt_service_is_an_error_instead_of_an_empty_list() {
+    let problem = Problem {
+        code: "not_found".into(),
+        detail: "there is no service `ordres`".into(),
+        ..Problem::default()
+    };
     let node = Fake::default();
-    let items = vec![Shard::default()];
-    node.says(
-        "ListShards",
-        [Reply::ok(&ListShardsResponse {
-            items,
-            ..ListShardsResponse::default()
-        })],
-    );
-    let lists = ["peers", "presence", "namespaces", "shards"].map(|noun| format!("{noun} list --service orders"));
-    for line in
-        lists
-            .iter()
-            .map(String::as_str)
-            .chain(["services list", "services get orders", "shards list --not-served"])
-    {
-        let ran = mesh(&node, line).await;
+    node.says("GetService", [Reply::Problem(Code::NotFound, problem)]);
+
+    for noun in ["peers", "presence", "namespaces", "shards"] {
+        let ran = mesh(&node, &format!("{noun} list --service ordres")).await;
         assert!(
-            ran.exit == 2 && ran.err.contains("upgrade the nodes"),
-            "{line}: {}",
+            ran.exit == 1 && ran.err.contains("no service `ordres`"),
+            "{noun}: {}",
             ran.err
         );
     }

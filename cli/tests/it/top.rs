@@ -122,14 +122,12 @@ async fn json_is_the_response_and_names_are_the_shards() {
 }
 
 #[tokio::test]
-async fn missing_load_missing_shards_and_an_old_node_are_explained() {
-    let (mut unreported, mut unsorted) = (loads(1, 0), loads(1, 900));
+async fn missing_load_and_missing_shards_are_explained() {
+    let mut unreported = loads(1, 0);
     unreported.items[0].load = None;
-    unsorted.next_cursor = "more".into();
     for (response, advice) in [
         (unreported, "has to call `record`"),
         (loads(0, 0), "There are no shards"),
-        (unsorted, "too old to sort by load"),
     ] {
         let ran = mesh(&node([Reply::ok(&response)]), "shards top").await;
         assert!(ran.exit == 0 && ran.out.contains(advice), "{}", ran.out);

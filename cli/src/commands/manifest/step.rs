@@ -7,7 +7,7 @@ use serde::Serialize;
 use super::{Fields, clusters, namespaces, settings};
 use crate::{
     app::App,
-    commands::namespaces::{lease, requests, reshape},
+    commands::namespaces::reshape,
     failure::Failure,
     history_loss,
     mutation::MutationArgs,
@@ -27,24 +27,6 @@ pub enum Request {
     Policy(v1::SetNamespacePolicyRequest),
     Reshape(v1::ReshapeNamespaceRequest),
     Delete(v1::DeleteNamespaceRequest),
-}
-
-impl Request {
-    fn request_rules(&self) -> Option<&v1::RequestRules> {
-        match self {
-            Self::Create(request) => request.requests.as_ref(),
-            Self::Policy(request) => request.requests.as_ref(),
-            Self::Settings(_) | Self::Cluster(_) | Self::Reshape(_) | Self::Delete(_) => None,
-        }
-    }
-
-    fn lease(&self) -> Option<prost_types::Duration> {
-        match self {
-            Self::Create(request) => request.lease,
-            Self::Policy(request) => request.lease,
-            Self::Settings(_) | Self::Cluster(_) | Self::Reshape(_) | Self::Delete(_) => None,
-        }
-    }
 }
 
 /// A change of one record. Its serialized fields are the JSON output.
@@ -186,8 +168,6 @@ impl Step {
                 });
             }
         };
-        requests::require_support(self.request.request_rules(), &namespace)?;
-        lease::require_support(self.request.lease(), &namespace)?;
 
         Ok(Outcome {
             fields: namespaces::fields(&namespace),

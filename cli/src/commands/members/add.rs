@@ -25,7 +25,6 @@ pub struct Args {
 }
 
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
-    super::check_role_is_known(app, args.read_only).await?;
     let request = AddMemberRequest {
         id: args.node,
         api: args.api,

@@ -39,7 +39,6 @@ pub struct Args {
 }
 
 pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
-    super::check_role_is_known(app, args.read_only).await?;
     // Open the file before inviting, because a token that cannot be written is lost.
     let path = args.out.as_deref().filter(|_| !args.change.dry_run);
     let pipe = match path.filter(|path| is_pipe(path)) {

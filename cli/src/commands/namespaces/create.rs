@@ -1,12 +1,9 @@
 //! `mesh namespaces create`
 
 use api_client::Client;
-use proto::v1::{
-    CreateNamespaceRequest, GetNamespaceRequest, ListPeersRequest, Namespace, RequestRules, namespace::Ownership,
-    peer::Status,
-};
+use proto::v1::{CreateNamespaceRequest, GetNamespaceRequest, ListPeersRequest, RequestRules, peer::Status};
 
-use super::{lease, requests, spec::SpecArgs};
+use super::spec::SpecArgs;
 use crate::{
     app::App,
     failure::Failure,
@@ -48,35 +45,16 @@ pub async fn run(app: &mut App<'_>, mut args: Args) -> Result<(), Failure> {
     if args.wait.wait && !args.mutation.dry_run {
         let response = client.create_namespace(request.clone()).await;
         let created = super::once_approved(app, &client, &args.id, &mut args.wait, response).await?;
-        require_support(&request, &created)?;
         super::wait_and_show(app, &client, &created, &args.wait).await?;
         explain_owners(app, &client, &request).await;
-        return args.spec.rules.require_support(&created);
+        return Ok(());
     }
     let read_current = || client.get_namespace(GetNamespaceRequest { id: args.id.clone() });
     let call = || client.create_namespace(request.clone());
     let response = mutation::run(app, &args.mutation, ResultVerb::Changed("created"), read_current, call).await?;
-    require_support(&request, &response.message)?;
     super::print_watch_hint(app, &response);
     explain_owners(app, &client, &request).await;
-    args.spec.rules.require_support(&response.message)
-}
-
-/// Fails if a node of an older release ignored the service, the ownership policy, the lease or the request rules.
-fn require_support(request: &CreateNamespaceRequest, created: &Namespace) -> Result<(), Failure> {
-    let lost_service = !request.service.is_empty() && created.service.is_empty();
-    let lost_affinity = request.ownership() == Ownership::Affinity && created.ownership() != Ownership::Affinity;
-    if !lost_service && !lost_affinity {
-        lease::require_support(request.lease, created)?;
-        return Ok(requests::require_support(request.requests.as_ref(), created)?);
-    }
-    Err(Failure::usage(
-        format!(
-            "cannot apply --service or --ownership to namespace {}: the node's release ignores them",
-            request.id
-        ),
-        "delete the namespace if it was created, finish the upgrade (see `mesh upgrade status`), and create it again",
-    ))
+    Ok(())
 }
 
 /// Explains how a service's shards get owners, or warns if no peer can own them. A failed lookup prints nothing.

@@ -4,11 +4,7 @@ use std::time::Duration;
 
 use proto::v1::{GetNamespaceRequest, Namespace, SetNamespacePolicyRequest, namespace::Policy};
 
-use super::{
-    PolicyArgs, lease,
-    rebalance::RebalanceArgs,
-    requests::{self, RequestArgs},
-};
+use super::{PolicyArgs, lease, rebalance::RebalanceArgs, requests::RequestArgs};
 use crate::{
     app::App,
     failure::Failure,
@@ -59,7 +55,6 @@ pub async fn run(app: &mut App<'_>, mut args: Args) -> Result<(), Failure> {
         // The mesh replaces the whole policy. Fill in the current values, and use the ETag to detect a concurrent
         // change.
         current = client.get_namespace(get()).await?.message;
-        args.rules.require_support(&current)?;
         if args.mutation.if_match.is_empty() {
             args.mutation.if_match = current.etag;
         }
@@ -78,7 +73,6 @@ pub async fn run(app: &mut App<'_>, mut args: Args) -> Result<(), Failure> {
     args.mutation.copy_into(&mut request);
     let read_current = || client.get_namespace(get());
     let call = || client.set_namespace_policy(request.clone());
-    let response = mutation::run(app, &args.mutation, ResultVerb::Changed("changed"), read_current, call).await?;
-    lease::require_support(request.lease, &response.message)?;
-    Ok(requests::require_support(request.requests.as_ref(), &response.message)?)
+    mutation::run(app, &args.mutation, ResultVerb::Changed("changed"), read_current, call).await?;
+    Ok(())
 }

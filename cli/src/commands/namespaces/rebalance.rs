@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use clap::builder::{PossibleValuesParser, TypedValueParser as _};
-use proto::v1::{Namespace, namespace::RebalancePolicy};
+use proto::v1::namespace::RebalancePolicy;
 
-use crate::{failure::Failure, values};
+use crate::values;
 
 /// The namespace's rules for the rebalancer. The mesh checks their ranges.
 #[derive(Debug, Default, Clone, PartialEq, Eq, clap::Args)]
@@ -45,20 +45,6 @@ impl RebalanceArgs {
     /// Returns true if no flag is given.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
-    }
-
-    /// Fails if flags are given and the node that returned `namespace` is too old for them. Such a node ignores the rules.
-    pub fn require_support(&self, namespace: &Namespace) -> Result<(), Failure> {
-        if self.is_empty() || namespace.rebalance.is_some() {
-            return Ok(());
-        }
-        Err(Failure::usage(
-            format!(
-                "cannot set rebalancer rules for namespace {}: the node's release has no rebalancer",
-                namespace.id
-            ),
-            "finish the upgrade (see `mesh upgrade status`), then set them with `mesh namespaces policy`",
-        ))
     }
 
     /// Returns `rules` with the flags applied. Without flags it returns none, and the mesh keeps the rules.

@@ -5,9 +5,8 @@
 
 use std::path::{Path, PathBuf};
 
-use api_client::Error;
 use clap::builder::TypedValueParser;
-use proto::v1::{Namespace, RequestRules};
+use proto::v1::RequestRules;
 use statemachine_rules::requests::{NONE, PLACE_FORMS};
 
 use crate::{failure::Failure, values};
@@ -87,22 +86,4 @@ fn place_or_file() -> impl TypedValueParser<Value = PathBuf> {
         }
         Err(format!("{PLACE_FORMS}, or name the key file of the client certificate"))
     })
-}
-
-/// Fails if rules were sent, and the node that returned `namespace` is too old for them. Such a node ignores them.
-pub fn require_support(sent: Option<&RequestRules>, namespace: &Namespace) -> Result<(), Error> {
-    if !has_rules(sent) || has_rules(namespace.requests.as_ref()) {
-        return Ok(());
-    }
-    Err(Error::invalid(
-        format!(
-            "cannot set request rules for namespace {}: the node's release ignores them",
-            namespace.id
-        ),
-        "finish the upgrade (see `mesh upgrade status`), then set them with `mesh namespaces policy`",
-    ))
-}
-
-fn has_rules(rules: Option<&RequestRules>) -> bool {
-    rules.is_some_and(|rules| *rules != RequestRules::default())
 }

@@ -58,7 +58,7 @@ pub struct SpecArgs {
     #[command(flatten)]
     policy: PolicyArgs,
     #[command(flatten)]
-    pub(super) rules: RebalanceArgs,
+    rules: RebalanceArgs,
 }
 
 impl SpecArgs {

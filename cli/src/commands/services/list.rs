@@ -2,13 +2,12 @@
 
 use proto::v1::ListServicesRequest;
 
-use crate::{app::App, failure::Failure, listing, services::explain_unimplemented};
+use crate::{app::App, failure::Failure, listing};
 
 pub async fn run(app: &mut App<'_>, page: &listing::PageArgs) -> Result<(), Failure> {
-    let client = &app.client()?;
-    listing::list(app, page, |limit, cursor| async move {
-        let response = client.list_services(ListServicesRequest { limit, cursor }).await;
-        response.map_err(explain_unimplemented)
+    let client = app.client()?;
+    listing::list(app, page, |limit, cursor| {
+        client.list_services(ListServicesRequest { limit, cursor })
     })
     .await
 }

@@ -94,18 +94,11 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
         ..ListShardsRequest::default()
     };
     let list = |limit, cursor| {
-        let listed = client.list_shards(ListShardsRequest {
+        client.list_shards(ListShardsRequest {
             limit,
             cursor,
             ..request.clone()
-        });
-        async move {
-            let response = listed.await?;
-            match args.not_served && response.message.items.iter().any(|shard| shard.serving.is_none()) {
-                true => Err(services::older_node_error()),
-                false => Ok(response),
-            }
-        }
+        })
     };
     let reason: [ExtraColumn<'_, Shard>; 2] = [("why", &serving::cause), ("detail", &serving::detail)];
     let extra: &[_] = if args.not_served { &reason } else { &[] };

@@ -78,29 +78,6 @@ async fn malformed_rule_is_a_usage_error_and_sends_nothing() {
 }
 
 #[tokio::test]
-async fn rules_that_an_older_node_ignores_are_an_error() {
-    let released = Reply::ok(&proto::v1::Namespace {
-        rebalance: None,
-        ..namespace()
-    });
-    let node = Fake::default();
-    node.says("GetNamespace", [released.clone()])
-        .says("CreateNamespace", [released]);
-    for line in [
-        "policy orders",
-        "create orders --shards 4",
-        "create orders --shards 4 --wait",
-    ] {
-        let ran = mesh(&node, &format!("namespaces {line} --rebalance off")).await;
-        assert!(
-            ran.exit == 2 && ran.err.contains("has no rebalancer"),
-            "{line}: {}",
-            ran.err
-        );
-    }
-}
-
-#[tokio::test]
 async fn percent_and_permille_settings_are_listed_as_they_are_typed() {
     let setting = |unit: &str, value| Setting {
         name: unit.into(),

@@ -22,7 +22,6 @@ const DIGITS_MIN: usize = 4;
 const NO_LOAD: &str = "No peer reports load. A service has to call `record` of its SDK, or send `capacity` and `load` in heartbeats. \
     A new leader needs a few seconds to hear them. To count shards instead, run `mesh shards list --summary`.";
 const NO_SHARDS: &str = "There are no shards. To list the namespaces, run `mesh namespaces list`.";
-const UNSORTED: &str = "This node is too old to sort by load, so these are its first shards. Upgrade the nodes.";
 
 /// One response, ready to be laid out.
 pub struct Frame<'a> {
@@ -88,9 +87,6 @@ impl<'a> Frame<'a> {
         text.push_str(&shard_table(&items, display));
         if items.iter().any(|item| !item.measured) {
             text.push_str(&paragraph("~ is an estimate from the owner's total load.", display));
-        }
-        if !self.loads.next_cursor.is_empty() {
-            text.push_str(&paragraph(UNSORTED, display));
         }
         text
     }
