@@ -2,12 +2,14 @@ rule_files:
   - ../rules/agent.yml
 evaluation_interval: 15s
 tests:
-  - name: refused requests of 0.3.0 fire above one percent
+  - name: refused and failed requests fire only above one percent
     interval: 15s
     input_series:
-      - series: 'meshkit_agent_requests_total{job="orders", instance="a", outcome="local"}'
+      - series: 'meshkit_agent_requests_total{job="agents", instance="a", service="orders", namespace="eu", outcome="local"}'
         values: 0+1000x60
-      - series: 'meshkit_agent_requests_total{job="orders", instance="a", outcome="refused"}'
+      - series: 'meshkit_agent_failures_total{job="agents", instance="a", service="orders", namespace="eu", cause="no_owner"}'
+        values: 0+5x24 220+100x35
+      - series: 'meshkit_agent_failures_total{job="agents", instance="a", service="orders", namespace="eu", cause="broken"}'
         values: 0+5x24 220+100x35
     promql_expr_test:
       - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
@@ -15,22 +17,9 @@ tests:
         exp_samples: []
       - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
         eval_time: 12m
-        exp_samples: [{labels: '{alertname="MeshKitAgentRefuses", job="orders"}', value: 1}]
-
-  - name: failed requests of 0.3.0 fire above one percent
-    interval: 15s
-    input_series:
-      - series: 'meshkit_agent_requests_total{job="orders", instance="a", outcome="local"}'
-        values: 0+1000x60
-      - series: 'meshkit_agent_requests_total{job="orders", instance="a", outcome="failed"}'
-        values: 0+5x24 220+100x35
-    promql_expr_test:
-      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
-        eval_time: 6m
-        exp_samples: []
-      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
-        eval_time: 12m
-        exp_samples: [{labels: '{alertname="MeshKitAgentRequestsFail", job="orders"}', value: 1}]
+        exp_samples:
+          - {labels: '{alertname="MeshKitAgentRefuses", job="agents", service="orders", namespace="eu"}', value: 1}
+          - {labels: '{alertname="MeshKitAgentRequestsFail", job="agents", service="orders", namespace="eu"}', value: 1}
 
   - name: a busy service in the same job does not hide failures
     interval: 15s

@@ -2,27 +2,6 @@ rule_files:
   - ../rules/service.yml
 evaluation_interval: 15s
 tests:
-  - name: unserved shards of 0.3.0 fire across a change of leader, and a short outage does not
-    interval: 15s
-    input_series:
-      - series: 'meshkit_shards_unserved{job="mesh", node_cluster="us", instance="a1"}'
-        values: 0 3 0 0 3 3 stale
-      - series: 'meshkit_shards_unserved{job="mesh", node_cluster="us", instance="a2"}'
-        values: _x6 3 3 0 0
-    promql_expr_test:
-      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
-        eval_time: 30s
-        exp_samples: []
-      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
-        eval_time: 1m
-        exp_samples: []
-      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
-        eval_time: 90s
-        exp_samples: [{labels: '{alertname="MeshKitShardsUnserved", job="mesh"}', value: 1}]
-      - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
-        eval_time: 2m
-        exp_samples: []
-
   - name: mass silence fires after 30 seconds
     interval: 15s
     input_series:
@@ -185,8 +164,6 @@ tests:
         values: _ _ 1 1 stale
       - series: 'meshkit_finding{job="mesh", instance="a2", name="SHARDS_UNSERVED", severity="critical", service="carts", namespace="carts"}'
         values: _ _ 1 1 stale
-      - series: 'meshkit_shards_unserved{job="mesh", instance="a2"}'
-        values: _ _ 9 9 0
     promql_expr_test:
       - expr: count without (alertstate, severity) (ALERTS{alertstate="firing"})
         eval_time: 0s

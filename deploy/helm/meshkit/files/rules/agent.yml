@@ -1,5 +1,4 @@
 # Alerts for `mesh agent` and `mesh proxy`. They work while the control plane is away.
-# Each `unless` selects agents of 0.3.0, which count failures only by outcome.
 groups:
   - name: meshkit-agent
     rules:
@@ -23,7 +22,6 @@ groups:
           sum by (job, service, namespace) (
             rate(meshkit_agent_failures_total{cause!~"broken|timeout|service_error"}[2m])
             or rate(meshkit_agent_abandoned_requests_total{stage=~"hold|connect"}[2m])
-            or rate(meshkit_agent_requests_total{outcome="refused"}[2m]) unless on (job, instance) meshkit_agent_failures_total
           ) > 0.01 * sum by (job, service, namespace) (rate(meshkit_agent_requests_total[2m]))
         for: 3m
         labels:
@@ -36,7 +34,6 @@ groups:
         expr: >-
           sum by (job, service, namespace) (
             rate(meshkit_agent_failures_total{cause=~"broken|timeout"}[2m])
-            or rate(meshkit_agent_requests_total{outcome="failed"}[2m]) unless on (job, instance) meshkit_agent_failures_total
           ) > 0.01 * sum by (job, service, namespace) (rate(meshkit_agent_requests_total[2m]))
         for: 3m
         labels:

@@ -3,10 +3,7 @@ groups:
   - name: meshkit-service
     rules:
       - alert: MeshKitShardsUnserved
-        # The second line is for leaders up to 0.3.0, whose findings name no service.
-        expr: >-
-          max by (job, service, namespace) (meshkit_finding{name="SHARDS_UNSERVED"})
-          or on (job) max by (job) (meshkit_shards_unserved) > 0
+        expr: max by (job, service, namespace) (meshkit_finding{name="SHARDS_UNSERVED"})
         for: 15s
         labels:
           severity: critical
