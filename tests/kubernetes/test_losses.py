@@ -45,6 +45,8 @@ def test_founder_with_a_lost_volume_and_marker_waits_for_the_others(release: Rel
     release.cluster.machine.down.clear()
     wait_until("all nodes are ready", lambda: release.ready_nodes() == set(NODES))
     release.assert_one_mesh("before")
+    marker = ["get", "configmap", "meshkit-founding", "--ignore-not-found", "-o", "jsonpath={.data.founded}"]
+    wait_until("the controller has written the marker again", lambda: release.kubectl(*marker) == "prod/main")
 
 
 def test_losing_all_volumes_founds_no_second_mesh(release: Release) -> None:

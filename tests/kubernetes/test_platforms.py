@@ -1,7 +1,9 @@
 """The rules and accidents of a company's cluster: quotas, drained machines, a full volume and the OOM killer."""
 
 import json
+import os
 import signal
+import subprocess
 import time
 from contextlib import closing
 from http.client import HTTPConnection
@@ -97,3 +99,17 @@ def test_sentinel_reports_the_kill_of_a_whole_container(release: Release) -> Non
     wait_until("the sentinel's report", lambda: "the mesh knows" in victim.sidecars[0].log.read_text())
     release.kubectl("-n", "shop", "delete", "pod", victim.key[1])
     assert victim.sidecars[0].has_succeeded()
+
+
+def test_token_keys_admit_the_operators_own_tokens(release: Release, tmp_path: Path) -> None:
+    for arguments in (
+        "jwt-key --out jwt",
+        "token --key jwt.key --mesh prod --subject admin --scope mesh.admin --out admin.jwt",
+    ):
+        command = [f"{os.environ['MESHKIT_BIN']}/meshkit-node", "certs", *arguments.split()]
+        subprocess.run(command, cwd=tmp_path, check=True, capture_output=True)
+    release.install(f"--set-file=tokenKeys={tmp_path}/jwt.pub", *WAIT)
+
+    release.admin_token = (tmp_path / "admin.jwt").read_text().strip()
+    release.mark("first")
+    release.assert_one_mesh("first")

@@ -1,8 +1,9 @@
-"""Changes of a running release: rollouts, new certificates, and manifests that are applied again."""
+"""Changes of a running release: rollouts, new certificates, manifests that are applied again, and refused values."""
 
 import ssl
 from contextlib import closing
 
+import pytest
 from images import EXAMPLES, ROOT
 from installation import NAMESPACE, NODES, WAIT, Release, host, visit
 from standin.api import stays_true, wait_until
@@ -136,3 +137,18 @@ def test_applying_the_plain_manifests_again_changes_nothing(release: Release) ->
         stays_true("nothing has changed", lambda: versions() == before, OBSERVATION_S, pause_s=4)
     assert min(counts) == 3
     release.assert_one_mesh("before")
+
+
+def test_change_of_a_fixed_value_is_refused_before_anything_changes(release: Release) -> None:
+    release.install("--set=name=mesh,storage.size=1.5Gi")
+    with pytest.raises(AssertionError, match='cannot change `name` from "mesh" to "meshkit"'):
+        release.helm("upgrade", "--set=storage.size=1.5Gi")
+    changes = "size=5 mesh=lab cluster=other domain=example.com regions.apiHost=n{n}.example.com storage.size=1Ti"
+    for change in [*changes.split(), "storage.className=fast", "backup.storage.className=fast"]:
+        with pytest.raises(AssertionError, match=f"cannot change `{change.split('=')[0]}`"):
+            release.upgrade(f"--set={change}")
+    assert len(release.kubectl("get", "secrets", "-l", "owner=helm", "-o", "name").split()) == 1
+    release.upgrade("--set=storage.size=1536Mi")
+    # Argo CD renders without a cluster, and applies this object first.
+    with pytest.raises(AssertionError, match="immutable"):
+        release.kubectl("apply", "-f", "-", stdin=release.helm("template", "--show-only=templates/fixed.yaml"))

@@ -11,7 +11,7 @@
 {{- range (lookup "apps/v1" "StatefulSet" .Release.Namespace "").items }}
   {{- $notes := .metadata.annotations | default dict }}
   {{- $isOwn := and (hasKey $notes "meshkit/checksum") (eq (get $notes "meta.helm.sh/release-name") $.Release.Name) }}
-  {{- if and (not $found) $isOwn (has (get $notes "meshkit/chart") (list "" $.Chart.Name)) }}{{ $found = . }}{{ end }}
+  {{- if and (not $found) $isOwn (eq (get $notes "meshkit/chart") $.Chart.Name) }}{{ $found = . }}{{ end }}
 {{- end }}
 {{- ternary $found dict (dig "metadata" "annotations" "meshkit/checksum" "" $found | ne "") | toJson }}
 {{- end }}
@@ -57,7 +57,7 @@
 {{- define "meshkit.oneVoterPerMachine" -}}
 {{- $installed := include "meshkit.installed" . | fromJson }}
 {{- if kindIs "bool" .Values.oneVoterPerMachine }}{{ .Values.oneVoterPerMachine }}
-{{- else if $installed }}{{ get $installed.metadata.annotations "meshkit/one-voter-per-machine" | default "false" }}
+{{- else if $installed }}{{ get $installed.metadata.annotations "meshkit/one-voter-per-machine" }}
 {{- else }}true
 {{- end }}
 {{- end }}
