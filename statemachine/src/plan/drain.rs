@@ -59,7 +59,7 @@ pub fn progress_update(mesh: &MeshState, before: &Operation) -> Option<Operation
     let OperationKind::DrainPeer(peer) = &before.kind else {
         return None;
     };
-    let waits = !before.terms.forced && mesh.feature_level() >= 2 && mesh.involved_shard_count(peer) > 0;
+    let waits = !before.terms.forced && mesh.involved_shard_count(peer) > 0;
     waits.then(|| view.updated_drain(before)).flatten()
 }
 

@@ -3,9 +3,6 @@
 use super::{Condition, ReplicatedHealth, Table};
 use crate::{PeerId, record::Health};
 
-/// The feature level from which every leader waits for keeping leases.
-pub const KEEPING_LEVEL: u32 = 5;
-
 impl Table {
     /// Returns the keeping lease for the heartbeat that was just recorded, or 0. Verdicts wait for it as for a lease.
     #[must_use]

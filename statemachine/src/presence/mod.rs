@@ -40,7 +40,6 @@ pub use ahead::{PeerAhead, PeersAhead};
 pub use census::{Census, MASS_SILENCE, MassSilence, ReplicatedHealth};
 pub use feed::{HealthChanges, HealthFeed};
 pub use heartbeat::{HeartbeatState, Reports};
-pub use keeping::KEEPING_LEVEL;
 pub use leases::{Lease, Leases, Pause};
 pub use ranges::{RANGE_LOADS_MAX, RANGE_OCTILES_MAX, RangeLoad, RangeReport};
 pub use report::{

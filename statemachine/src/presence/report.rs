@@ -73,7 +73,7 @@ pub struct ShardFailure {
 pub struct RequestCounts {
     /// The requests that have ended, except for the `keyless` ones.
     pub ended: u64,
-    /// The part of `ended` that failed. It is the sum of the next four counts, which peers up to 0.4.0 leave at 0.
+    /// The part of `ended` that failed. It is the sum of the next four counts.
     pub failed: u64,
     /// The service sent a server's error, broke the connection, or did not respond in time.
     pub server_errors: u64,
@@ -172,9 +172,9 @@ pub struct Report {
     pub telemetry: BTreeMap<String, u64>,
     /// The revision of the peer's view of its shards.
     pub seen_revision: Revision,
-    /// The epoch of that view; 0 without a view, and from peers up to 0.4.0.
+    /// The epoch of that view; 0 without a view.
     pub seen_epoch: u64,
-    /// The epoch of the lease under which it serves; 0 without one, and from peers up to 0.3.0.
+    /// The epoch of the lease under which it serves; 0 without one.
     pub lease_epoch: u64,
     /// The clusters that it can connect to.
     pub reachable_clusters: Vec<ClusterId>,

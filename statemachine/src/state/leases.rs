@@ -6,9 +6,6 @@ use crate::{
     record::{Namespace, Peer},
 };
 
-/// The first feature level at which a namespace can declare a lease.
-const DECLARED_LEASE_LEVEL: u32 = 6;
-
 impl MeshState {
     /// Returns the namespaces whose shards a service's peers may hold. It scans all namespaces.
     pub fn namespaces_of_service<'a>(&'a self, service: &'a str) -> impl Iterator<Item = &'a Namespace> {
@@ -35,9 +32,6 @@ impl MeshState {
     #[must_use]
     pub fn last_lease_change(&self) -> Option<Revision> {
         let of_settings = self.config().map(|config| config.meta.changed.revision);
-        if self.feature_level() < DECLARED_LEASE_LEVEL {
-            return of_settings;
-        }
         let of_namespaces = self.namespaces_after(None).map(|namespace| namespace.lease_since());
         of_namespaces.max().max(of_settings)
     }

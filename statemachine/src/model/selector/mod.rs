@@ -19,7 +19,7 @@ pub const SELECTOR_BYTES_MAX: usize = 4096;
 pub const TERMS_MAX: usize = 32;
 
 /// The first feature level at which quotes in selectors are syntax. Below it they are ordinary characters.
-pub const QUOTES_SINCE: u32 = 3;
+pub(crate) const QUOTES_SINCE: u32 = 3;
 
 /// A parsed selector. All terms must match, and an empty selector matches everything.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
@@ -36,7 +36,7 @@ enum Term {
 }
 
 impl Selector {
-    /// Parses a selector with the syntax of a feature level; see [`QUOTES_SINCE`].
+    /// Parses a selector with the syntax of a feature level. Quotes are syntax from level 3 on.
     ///
     /// # Errors
     /// [`Rejection::InvalidArgument`] naming the term that is wrong.
@@ -54,7 +54,7 @@ impl Selector {
         let plain = || parse_terms(&Quoted::literal(text));
         let terms = match level {
             0..QUOTES_SINCE => plain(),
-            // Clients of the first release may still send selectors that parse only with quotes as ordinary characters.
+            // Released levels also accept a selector that parses only with quotes as ordinary characters.
             _ => parse_terms(&Quoted::mask(text)).or_else(|why| plain().map_err(|_| why)),
         };
         let terms = terms.map_err(invalid)?;
@@ -85,8 +85,7 @@ impl Selector {
 }
 
 /// Rewrites a selector from below [`QUOTES_SINCE`] so that it keeps its meaning from that level on.
-#[must_use]
-pub fn requote(text: &str) -> String {
+pub(crate) fn requote(text: &str) -> String {
     let parts = text.split_inclusive(['=', '!', '(', ')', ',']).map(|part| {
         let value = part.trim_end_matches(['=', '!', '(', ')', ',']);
         match quote(value.trim()) {

@@ -26,8 +26,6 @@ use crate::{
     },
 };
 
-/// The feature level that brought the rebalancer's commands.
-const FEATURE_LEVEL_MIN: u32 = 3;
 /// A new leader waits this long for the first heartbeats before it continues a plan without them.
 const HEARTBEAT_WAIT_MS: u64 = 5_000;
 /// A new leader averages reports for this long before it plans for load or withdraws a proposal.
@@ -79,9 +77,6 @@ impl Control {
     ///
     /// Call it about once a second, and whenever an executing plan or the controller's record has changed.
     pub fn step(&mut self, input: &Observation<'_>) -> Vec<Command> {
-        if input.mesh.feature_level() < FEATURE_LEVEL_MIN {
-            return Vec::new();
-        }
         self.observe(input);
         if let Some(expire) = execution::expire(input) {
             return vec![expire.into()];
