@@ -356,7 +356,6 @@ impl Core {
             }
             Event::Leave => self.leave(now),
             Event::HandOver => self.begin_hand_over(now),
-            Event::HandOverUnsupported => self.on_hand_over_unsupported(now),
         }
         self.leave_if_handed_over(now);
         self.reconcile(now, may_resize)

@@ -27,7 +27,7 @@ impl fmt::Display for ShardKey {
 pub struct Owner {
     /// Its id.
     pub id: String,
-    /// Its registered endpoints. Empty if a node of release 0.1.0 serves the watch.
+    /// Its registered endpoints.
     pub endpoints: Vec<String>,
 }
 
@@ -196,8 +196,6 @@ pub enum Event {
     /// The peer asks the leader to move its shards away, and leaves once it owns none.
     /// From now on heartbeats must carry [`Core::condition`](super::core::Core::condition).
     HandOver,
-    /// The leader refused a `HANDING_OVER` heartbeat as invalid.
-    HandOverUnsupported,
 }
 
 /// An output of the core.

@@ -371,10 +371,6 @@ impl PeerTask {
                     epoch: response.epoch,
                     next: duration(response.next),
                 },
-                Err(error) if handing_over && error.code() == "invalid_argument" => {
-                    tracing::warn!(peer, %error, "the leader refused the hand-over: stopping without one");
-                    Event::HandOverUnsupported
-                }
                 Err(error) => {
                     // A peer that has reported its own crash expects refusals.
                     if !serving.is_closed() {

@@ -57,8 +57,6 @@ def apply(core: Core, now: int, event: Json) -> None:
             core.shards.on_ack_result(now, shard, event["begun"], getattr(v1.Shard.Move, event["step"]), event["done"])
         case "handOver":
             core.hand_over(now)
-        case "handOverUnsupported":
-            core.on_hand_over_unsupported(now)
         case "leave":
             core.leave(now)
         case other:

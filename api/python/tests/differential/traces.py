@@ -222,7 +222,7 @@ def _result(random: Random, mesh: Mesh, action: Json) -> Json:
     move: Json = {name: action[name] for name in ("shard", "begun", "step") if name in action}
     match action["type"]:
         case "beat" if fails:
-            return {"type": random.choice(["unanswered", "unanswered", "refused", "handOverUnsupported"])}
+            return {"type": random.choice(["unanswered", "unanswered", "refused"])}
         case "beat":
             return {"type": "answered", "sent": action["sent"], **mesh.grant()}
         case "prepare":

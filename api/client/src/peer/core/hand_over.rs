@@ -16,8 +16,6 @@ pub(super) enum HandOver {
     Announced(Duration),
     /// The leader accepted it at this position. An older view may lack shards that the peer owns.
     Accepted(Position),
-    /// The leader does not support it. Heartbeats have carried `BUSY` since this time.
-    Unsupported(Duration),
 }
 
 impl Core {
@@ -26,10 +24,7 @@ impl Core {
         if self.leaving.is_some() {
             return Some(Condition::Leaving);
         }
-        self.hand_over.map(|stage| match stage {
-            HandOver::Announced(_) | HandOver::Accepted(_) => Condition::HandingOver,
-            HandOver::Unsupported(_) => Condition::Busy,
-        })
+        self.hand_over.map(|_| Condition::HandingOver)
     }
 
     /// Returns true once the peer has permanently stopped accepting requests.
@@ -49,31 +44,19 @@ impl Core {
         match self.hand_over {
             None => return,
             Some(HandOver::Announced(since)) if sent >= since => self.hand_over = Some(HandOver::Accepted(position)),
-            // A leader without hand-over support does not move a busy peer's shards, so the peer leaves at once.
-            Some(HandOver::Unsupported(since)) if sent >= since => self.leave(now),
-            Some(HandOver::Announced(_) | HandOver::Accepted(_) | HandOver::Unsupported(_)) => {}
+            Some(HandOver::Announced(_) | HandOver::Accepted(_)) => {}
         }
         self.heartbeat_due = self.heartbeat_due.map(|due| due.min(now + HEARTBEAT_INTERVAL_MAX));
     }
 
     /// Handles a failed heartbeat. The peer waits for a leader only while it can still serve a shard.
     pub(super) fn on_hand_over_failure(&mut self, now: Duration) {
-        let waits = match self.hand_over {
-            None => return,
-            Some(HandOver::Announced(_) | HandOver::Accepted(_)) => {
-                self.lease_until() > Some(now) && self.needs_lease()
-            }
-            Some(HandOver::Unsupported(_)) => false,
-        };
-        if !waits {
-            self.leave(now);
+        if self.hand_over.is_none() {
+            return;
         }
-    }
-
-    pub(super) fn on_hand_over_unsupported(&mut self, now: Duration) {
-        if let Some(HandOver::Announced(_) | HandOver::Accepted(_)) = self.hand_over {
-            self.hand_over = Some(HandOver::Unsupported(now));
-            self.heartbeat_due = Some(now);
+        let can_serve = self.lease_until() > Some(now) && self.needs_lease();
+        if !can_serve {
+            self.leave(now);
         }
     }
 

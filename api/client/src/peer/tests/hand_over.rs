@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use futures::{FutureExt as _, future::BoxFuture};
 use parking_lot::Mutex;
-use proto::v1::presence::Condition::{self, Busy, HandingOver, Leaving, Ready};
+use proto::v1::presence::Condition::{self, HandingOver, Leaving, Ready};
 use tokio::{sync::mpsc, time::Instant};
 
 use super::*;
@@ -198,16 +198,6 @@ async fn only_a_slow_stop_overruns_stop_within_and_by_a_bounded_time() {
 async fn peer_leaves_at_once_if_no_other_can_take_its_shards() {
     let outcome = stop(|_| Ok(true), |peer| peer.stop_within(Duration::MAX)).await;
     assert_eq!(outcome, (vec![Ready, HandingOver, Leaving], 0, Why::Leaving));
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_leader_without_hand_over_gets_busy_and_then_leaving() {
-    let released: Script = |condition| match condition {
-        HandingOver => Err(Error::invalid("condition: there is no such condition", "")),
-        _ => Ok(false),
-    };
-    let outcome = stop(released, |peer| peer).await;
-    assert_eq!(outcome, (vec![Ready, HandingOver, Busy, Leaving], 0, Why::Leaving));
 }
 
 #[tokio::test(start_paused = true)]

@@ -80,7 +80,6 @@ pub(super) fn event_of(event: &Value) -> Event {
             done: event["done"].as_bool().unwrap(),
         },
         "handOver" => Event::HandOver,
-        "handOverUnsupported" => Event::HandOverUnsupported,
         "leave" => Event::Leave,
         kind => Event::View(update_of(kind, event)),
     }

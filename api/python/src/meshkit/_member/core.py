@@ -30,7 +30,6 @@ class Phase(enum.Enum):
     RUNNING = enum.auto()
     HAND_OVER_REQUESTED = enum.auto()
     HAND_OVER_ACCEPTED = enum.auto()
-    HAND_OVER_UNSUPPORTED = enum.auto()
     LEAVING = enum.auto()
     CRASHING = enum.auto()
 
@@ -39,7 +38,6 @@ _HANDING_OVER = (Phase.HAND_OVER_REQUESTED, Phase.HAND_OVER_ACCEPTED)
 _CONDITIONS = {
     Phase.HAND_OVER_REQUESTED: v1.Presence.HANDING_OVER,
     Phase.HAND_OVER_ACCEPTED: v1.Presence.HANDING_OVER,
-    Phase.HAND_OVER_UNSUPPORTED: v1.Presence.BUSY,
     Phase.LEAVING: v1.Presence.LEAVING,
     Phase.CRASHING: v1.Presence.BUSY,
 }
@@ -114,8 +112,6 @@ class Core:
                 self._leave_announced = True
             elif self.phase is Phase.HAND_OVER_REQUESTED:
                 self.phase, self._hand_over_position = Phase.HAND_OVER_ACCEPTED, position
-            elif self.phase is Phase.HAND_OVER_UNSUPPORTED:
-                self.leave(now)
         if self.phase not in (Phase.RUNNING, Phase.LEAVING) and self._heartbeat_at is not None:
             self._heartbeat_at = min(self._heartbeat_at, now + _INTERVAL_HAND_OVER_MS)
 
@@ -138,8 +134,7 @@ class Core:
         left = (self.lease_until() or 0) - now
         self._heartbeat_at = now + (_RETRY_URGENT_MS if 0 < left <= _LEASE_SHORT_MS else RETRY_MS)
         # A stopping peer waits for a leader only while it can still serve a shard.
-        stranded = self.phase in _HANDING_OVER and not (left > 0 and self.shards.has_work())
-        if stranded or self.phase is Phase.HAND_OVER_UNSUPPORTED:
+        if self.phase in _HANDING_OVER and not (left > 0 and self.shards.has_work()):
             self.leave(now)
 
     def on_heartbeat_refused(self, now: float) -> None:
@@ -147,10 +142,6 @@ class Core:
         self.on_heartbeat_failed(now)
         self._heartbeat_at = now + _INTERVAL_REFUSED_MS
         self._leave_announced = self.phase is Phase.LEAVING
-
-    def on_hand_over_unsupported(self, now: float) -> None:
-        if self.phase in _HANDING_OVER:
-            self._enter(now, Phase.HAND_OVER_UNSUPPORTED)
 
     def forget_history(self, now: float) -> None:
         """Voids the view, because the mesh does not continue its history. The lease then covers only served shards."""

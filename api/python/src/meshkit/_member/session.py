@@ -286,7 +286,7 @@ class Session:
         try:
             response = await self._shared.wire.heartbeat(request)
         except MeshError as error:
-            self._heartbeat_failed(error, handing_over)
+            self._heartbeat_failed(error)
             return
         self._has_response = True
         self._obstacles.on_delivered(self._began + sent / 1000)
@@ -310,14 +310,11 @@ class Session:
                 core.on_keeping_lease(sent, _milliseconds(response.keeping_lease), position)
         self._settle()
 
-    def _heartbeat_failed(self, error: MeshError, handing_over: bool) -> None:
+    def _heartbeat_failed(self, error: MeshError) -> None:
         self._lease.renewal_failure = f"heartbeats to the control plane fail ({error.code})"
         if error.code in _REFUSALS:
             self._lease.renewal_failure = f"the control plane refuses the peer ({error.code})"
             self.core.on_heartbeat_refused(self._now())
-        elif handing_over and error.code == "invalid_argument":
-            _log.warning("peer %s stops without a hand-over: %s", self._peer, error)
-            self.core.on_hand_over_unsupported(self._now())
         else:
             self._log_failure("heartbeat", error)
             self.core.on_heartbeat_failed(self._now())
