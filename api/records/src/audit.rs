@@ -238,3 +238,49 @@ pub fn record(record: &Record) -> Option<v1::audit_record::Record> {
     };
     Some(v1::audit_record::Record { record: Some(form) })
 }
+
+#[cfg(test)]
+mod tests {
+    use v1::audit_record::record::Record as Form;
+
+    use super::*;
+
+    fn with_records(stopped: bool, rules: [Option<&RebalancePolicy>; 2]) -> v1::AuditRecord {
+        let peer = Form::Peer(v1::Peer {
+            stopped,
+            ..v1::Peer::default()
+        });
+        let namespaces = rules.map(|rules| {
+            Form::Namespace(v1::Namespace {
+                rebalance: rules.map(rebalance_policy),
+                ..v1::Namespace::default()
+            })
+        });
+        let changes = namespaces.into_iter().chain([peer]).map(|form| {
+            let record = Some(v1::audit_record::Record { record: Some(form) });
+            v1::audit_record::Change {
+                before: record.clone(),
+                after: record,
+                ..v1::audit_record::Change::default()
+            }
+        });
+        v1::AuditRecord {
+            changes: changes.collect(),
+            ..v1::AuditRecord::default()
+        }
+    }
+
+    #[test]
+    fn record_to_verify_has_no_stopped_peer_and_only_a_namespaces_own_rules() {
+        let defaults = RebalancePolicy::default();
+        let own = RebalancePolicy {
+            enabled: !defaults.enabled,
+            ..RebalancePolicy::default()
+        };
+
+        let mut shown = with_records(true, [Some(&defaults), Some(&own)]);
+        omit_unverifiable_fields(&mut shown);
+
+        assert_eq!(shown, with_records(false, [None, Some(&own)]));
+    }
+}

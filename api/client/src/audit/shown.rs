@@ -356,6 +356,33 @@ mod tests {
         assert_eq!(compare_changes(&changes("", "", Ownership::Exclusive), &released), None);
     }
 
+    /// Nodes leave both fields out beside the canonical bytes.
+    #[test]
+    fn stopped_and_rebalance_rules_may_be_left_out_but_not_added() {
+        let changes = |stopped: bool, has_rules: bool| {
+            let peer = Form::Peer(v1::Peer {
+                stopped,
+                ..v1::Peer::default()
+            });
+            let namespace = Form::Namespace(v1::Namespace {
+                rebalance: has_rules.then(v1::namespace::RebalancePolicy::default),
+                ..v1::Namespace::default()
+            });
+            [peer, namespace].map(|record| Change {
+                after: Some(Record { record: Some(record) }),
+                ..Change::default()
+            })
+        };
+        let without = changes(false, false);
+        assert_eq!(compare_changes(&changes(true, true), &without), None);
+        for (added, field) in [
+            (changes(true, false), "[0].after.peer.stopped"),
+            (changes(false, true), "[1].after.namespace.rebalance"),
+        ] {
+            assert_eq!(compare_changes(&without, &added), Some(format!("changes{field}")));
+        }
+    }
+
     #[test]
     fn fields_of_the_first_release_are_still_there() {
         for (name, highest) in FIRST_RELEASE {
