@@ -330,10 +330,7 @@ impl AgentOptions {
     /// Refuses a shard that the command would not serve.
     pub(crate) fn check_shard(&self, shard: &Shard) -> std::result::Result<(), String> {
         if *shard.key.namespace != *self.namespace() && !self.takes_all_namespaces() {
-            return Err(format!(
-                "this agent serves only {}; placement knows that from feature level 5",
-                self.namespace()
-            ));
+            return Err(format!("this agent serves only {}", self.namespace()));
         }
         match shard.is_elastic() && self.has_placeholder("{shard}") {
             true => Err(NUMBERS_CHANGE.to_owned()),

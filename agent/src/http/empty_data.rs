@@ -1,6 +1,6 @@
 //! Hides empty DATA frames from `h2`, which closes a connection at the 101st that does not end its stream.
 //!
-//! Honest programs send them: hyper does for each empty piece of a body, and so do older agents. They mean nothing,
+//! Honest programs send them: hyper does for each empty piece of a body. They mean nothing,
 //! so each gets a type that HTTP/2 does not define. A receiver ignores such a frame (RFC 9113, section 5.5), and
 //! keeps nothing of it. A client gains no new way to waste work, because it could send that type itself.
 

@@ -1,7 +1,7 @@
 //! Gives a value in one of MCP's headers, such as `Mcp-Param-Notebook`, a single spelling.
 //!
 //! A client must write a value as `=?base64?…?=` if a header cannot hold it, and may write any other value so too.
-//! The spelling that counts is the plain one, if there is one. So no key of a usual client differs from release 0.4.0's.
+//! The spelling that counts is the plain one, if there is one.
 
 use std::borrow::Cow;
 

@@ -40,7 +40,7 @@ impl Reporter {
                     let advice = "restart the proxy with the service's token";
                     return tracing::warn!(%error, advice, "cannot report failed requests to the mesh");
                 }
-                // The mesh is away, or is too old to know the call.
+                // The mesh is away.
                 Err(error) => tracing::debug!(%error, "cannot report failed requests to the mesh"),
             }
         }

@@ -140,7 +140,7 @@ impl Relay {
         response
     }
 
-    /// Adds that the mesh is away, if that may be why a route is wrong. An owner of release 0.3.0 names no cause.
+    /// Adds that the mesh is away, if that may be why a route is wrong.
     fn add_map_age(&self, fault: Fault) -> Fault {
         if !matches!(fault.cause, Cause::NoOwner | Cause::NotOwner | Cause::Unreachable) || !self.router.believed() {
             return fault;

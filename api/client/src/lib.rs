@@ -16,7 +16,7 @@
 //! It must not contain output formatting (see `cli/`) or the mesh's rules (see `statemachine/`). It caches only the
 //! shard map and the clusters' endpoints.
 //!
-//! A program written against one release compiles with every later one. Messages and options may gain fields, so build
+//! A program that follows the manual of one release compiles with the next one. Messages and options may gain fields, so build
 //! them with `..Default::default()`. Enums may gain variants, so match them with a wildcard.
 //!
 //! ```no_run

@@ -156,7 +156,7 @@ impl Route {
         self.reader().map_or_else(owner, Reader::id)
     }
 
-    /// Returns that peer's endpoints as `host:port`, in order of preference. Nodes of release 0.1.0 send none.
+    /// Returns that peer's endpoints as `host:port`, in order of preference.
     pub fn endpoints(&self) -> &[String] {
         self.reader().map_or(self.located.endpoints(), Reader::endpoints)
     }

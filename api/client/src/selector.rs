@@ -1,4 +1,4 @@
 //! Building label selectors.
 
-/// Quotes a label's value for a selector: `format!("team={}", quote("web,db"))`. Quotes need feature level 3.
+/// Quotes a label's value for a selector: `format!("team={}", quote("web,db"))`.
 pub use statemachine_rules::selector::quote;

@@ -23,7 +23,6 @@ use crate::{
 };
 
 /// A secret that lacked a scope is not sent again for this long, because the mesh audits each such refusal.
-/// Nodes of release 0.4.0 refuse every secret in that way.
 const SECRET_RETRY_DELAY: Duration = Duration::from_secs(30);
 
 /// The companions that use the default context, with its endpoints.

@@ -64,7 +64,7 @@ impl Shard {
 
     /// Returns the span by which work on two shards is compared.
     ///
-    /// A fixed shard's number stands for its hashes, because nodes of release 0.1.0 do not send the count.
+    /// A fixed shard's number stands for its hashes, because the records of a deleted namespace lack the count.
     pub(super) fn extent(&self) -> Span<'_> {
         match self.is_elastic {
             true => self.hashes(),

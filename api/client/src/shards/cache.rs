@@ -24,7 +24,7 @@ use super::{
 const MAGIC: &[u8; 8] = b"MKSHARDS";
 /// The version of the file. A test compares it with the table of formats in the state machine.
 pub(super) const VERSION: u32 = 1;
-/// The version of a file that has elastic shards. An earlier release refuses it, because it would lose their ranges.
+/// The version of a file that has elastic shards.
 const VERSION_ELASTIC: u32 = 2;
 const HEADER_BYTES: usize = 8 + 4 + 8 + 32;
 /// Maximum size of the file. It is more than 200,000 shards need, so a larger file is not a shard map.
@@ -53,7 +53,7 @@ pub(super) struct Saved {
     pub(super) counts: Vec<SavedCount>,
     #[prost(message, repeated, tag = "8")]
     shards: Vec<SavedShard>,
-    /// Owners and readers by id. Files of release 0.1.0 lack this field, and that release skips it.
+    /// Owners and readers by id. Files of release 0.1.0 lack this field.
     #[prost(btree_map = "string, message", tag = "9")]
     owners: BTreeMap<String, SavedOwner>,
 }

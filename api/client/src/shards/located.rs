@@ -97,7 +97,7 @@ impl Located {
     }
 
     /// Returns the registered endpoints of [`Located::owner`].
-    /// Empty if there is no owner, or if the map comes from a node or a file of release 0.1.0.
+    /// Empty if there is no owner, or if the map comes from a cache file of release 0.1.0.
     pub fn endpoints(&self) -> &[String] {
         self.owner().map_or(&[], |_| &self.endpoints)
     }

@@ -98,7 +98,7 @@ impl Join {
         self
     }
 
-    /// Asks for the shards of only one of the service's namespaces. A mesh below feature level 5 ignores that.
+    /// Asks for the shards of only one of the service's namespaces.
     pub fn only_namespace(self, name: impl Into<String>) -> Self {
         self.label("meshkit.namespace", name)
     }

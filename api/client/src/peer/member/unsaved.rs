@@ -17,7 +17,7 @@ impl Member {
     /// Call it before [`Member::stop`] or [`Member::abort`] has ended the peer. It takes at most 3 s.
     ///
     /// # Errors
-    /// The peer has ended, the mesh does not respond in time, or its release has no such reports.
+    /// The peer has ended, or the mesh does not respond in time.
     pub async fn report_unsaved(&self, namespace: &str, ranges: &[HashRange], detail: &str) -> Result<()> {
         if ranges.is_empty() {
             return Ok(());

@@ -9,7 +9,7 @@ from meshkit import _checked_file
 from meshkit._generated.private_pb2 import SavedMap
 from meshkit._router.shard_map import ShardMap
 
-# Version 2 adds ranges and readers. Release 0.2 reads only version 1, which the map of a fixed namespace keeps.
+# The map of a fixed namespace has version 1. That of an elastic one has version 2, with ranges and readers.
 _SALT_FIXED, _SALT_ELASTIC = (f"meshkit python map {version} {sys.byteorder}".encode() for version in (1, 2))
 _BYTES_MAX = 64 * 1024 * 1024
 _log = logging.getLogger("meshkit")

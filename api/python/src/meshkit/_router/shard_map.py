@@ -167,8 +167,7 @@ class ShardMap:
     def _fixed_row(self, shard: v1.Shard) -> int:
         at, count = shard.shard, shard.shard_count
         if not at < count <= SHARDS_MAX:
-            hint = "the Python router needs nodes of release 0.2 or later"
-            raise MeshError("unimplemented", f"the node sent shard {at} with a shard count of {count}", hint)
+            raise MeshError("internal", f"the node sent shard {at} with a shard count of {count}")
         if self.firsts:
             self._reset()
         if count != self.count:

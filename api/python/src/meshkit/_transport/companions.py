@@ -16,7 +16,7 @@ from weakref import WeakValueDictionary
 from meshkit._clock import LEASE_CLOCK
 from meshkit._context import Context
 
-# A refused secret is not sent again for this long, because the mesh audits the refusal. Nodes of 0.4.0 refuse them all.
+# A refused secret is not sent again for this long, because the mesh audits the refusal.
 _SECRET_RETRY_S = 60
 
 
