@@ -18,10 +18,8 @@ from pathlib import Path
 
 ROOT = Path(__file__).resolve().parent.parent
 INDEX = "docs/README.md"
-# The places that released programs, alerts and units name.
+# The places that the latest release's programs, alerts and units name.
 RELEASED = ROOT / "tests/released/doc-paths.txt"
-# The title of a page that only forwards from such a place.
-MOVED = "Moved"
 BOOK = """
 [book]
 title = "MeshKit"
@@ -108,7 +106,7 @@ def complaints(pages: Pages, released: list[str]) -> Iterator[str]:
         elif anchor and path in pages and anchor not in known[path]:
             yield f"{source}: no such heading: {path}#{anchor}"
     for page in sorted(pages.keys() - outline(pages).keys()):
-        if page.startswith("docs/") and headings(pages[page])[:1] != [MOVED]:
+        if page.startswith("docs/"):
             yield f"{page}: the README of its part does not link to it"
 
 
