@@ -187,19 +187,6 @@ async def test_parent_that_failed_to_start_is_not_resized(wire: FakeWire) -> Non
 
 
 @virtual
-async def test_unrelated_method_named_resize_is_never_called(wire: FakeWire) -> None:
-    class Cache(Recorder):
-        def resize(self, capacity: int) -> None:  # type: ignore[override]
-            self.calls.append("resize")
-
-    wire.put(PARENT)
-    async with await join(cache := Cache()):
-        wire.put(LEFT, RIGHT, removed=[0])
-        await sleep(1)
-        assert cache.calls[1:] == ["stop 0 resized", "start 1 1.5", "start 2 1.5"]
-
-
-@virtual
 async def test_reader_grants_reads_between_follow_and_unfollow_and_never_a_token(
     wire: FakeWire, listener: Recorder
 ) -> None:

@@ -41,6 +41,7 @@ def listener_threads() -> int:
         ({"zones": "a"}, "unknown option 'zones'"),
         ({"listener": Listener}, "pass an instance"),
         ({"listener": SimpleNamespace(stop=lambda: None)}, r"define it as stop\(self, shard, token, why\)"),
+        ({"listener": SimpleNamespace(resize=lambda old: None)}, r"define it as resize\(self, old, new\)"),
         ({"listener": SimpleNamespace(start=asyncio.sleep)}, "use meshkit.aio.Member"),
     ],
 )

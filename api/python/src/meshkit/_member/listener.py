@@ -38,13 +38,9 @@ def find_methods(listener: object, *, allow_async: bool) -> dict[str, Method]:
     if inspect.isclass(listener) or inspect.isroutine(listener) or isinstance(listener, (str, bytes, dict)):
         raise TypeError(f"cannot use {listener!r} as a listener: pass an instance with methods such as start and stop")
     methods = {}
-    for name, parameters in _PARAMETERS.items():
+    for name in _PARAMETERS:
         function = getattr(listener, name, None)
         if function is None or getattr(function, "__func__", None) is getattr(Listener, name):
-            continue
-        if name == "resize" and not _accepts(function, len(parameters)):
-            # A listener for release 0.2 may use this name for something else.
-            _log.warning("listener.resize is never called: define it as resize(self, old, new)")
             continue
         is_async = inspect.iscoroutinefunction(function)
         if is_async and name == "attach":
@@ -60,9 +56,10 @@ def find_methods(listener: object, *, allow_async: bool) -> dict[str, Method]:
 
 
 def _arity(name: str, function: object) -> int:
-    """Returns the number of arguments to pass. A method may omit the parameters after its first."""
+    """Returns the number of arguments to pass. All methods but `resize` may omit the parameters after their first."""
     parameters = _PARAMETERS[name]
-    for count in range(len(parameters), 0, -1):
+    required = len(parameters) if name == "resize" else 1
+    for count in range(len(parameters), required - 1, -1):
         if _accepts(function, count):
             return count
     raise TypeError(f"cannot call listener.{name}: define it as {name}(self, {', '.join(parameters)})")
