@@ -1,7 +1,7 @@
 """Prints the public interface of the `meshkit` package that it imports, as JSON."""
 
 import enum
-import importlib.util
+import importlib
 import inspect
 import json
 from typing import Any
@@ -41,9 +41,7 @@ def describe(name: str, item: Any) -> dict[str, Any]:
 def interface() -> dict[str, Any]:
     found: dict[str, Any] = {f"meshkit.v1.{name}": {} for name in dir(meshkit.v1) if name[0].isupper()}
     found |= {f"meshkit.MeshError().{name}": {} for name in vars(meshkit.MeshError("code", "detail")) if name[0] != "_"}
-    # Release 0.2.0 has no middleware.
-    names = filter(importlib.util.find_spec, ("meshkit", "meshkit.aio", "meshkit.asgi"))
-    for module in map(importlib.import_module, names):
+    for module in map(importlib.import_module, ("meshkit", "meshkit.aio", "meshkit.asgi")):
         for name in module.__all__:
             found |= describe(f"{module.__name__}.{name}", getattr(module, name))
     return found

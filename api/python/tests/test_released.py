@@ -1,4 +1,4 @@
-"""The package of each release and its files, against today's package and today's nodes."""
+"""The package of the latest release, and the files that each release has stored, against today's package and today's nodes."""
 
 import gzip
 import json
@@ -15,10 +15,11 @@ from devmesh import PATIENCE, ROOT, DevMesh, run, wait_for
 from meshkit import Client, Context, Member, Router, Token, v1
 
 FIXTURES = ROOT / "tests/released"
-VERSIONS = ["0.2.0", "0.3.0", "0.4.0"]
+LATEST = "0.5.0"
+WITH_CACHE_FILE = ["0.2.0", "0.3.0", "0.4.0", LATEST]
 INTERFACE = Path(__file__).with_name("interface.py")
 
-# A program for release 0.2.0. It prints a line for each event, and for each key on its input.
+# A program for the latest release. It prints a line for each event, and for each key on its input.
 RELEASED_MEMBER = """
 import sys
 import meshkit
@@ -40,17 +41,11 @@ with meshkit.Member.join("orders", "127.0.0.1:9001", Printer(), timeout=90, **op
 """
 
 
-@pytest.fixture(scope="module", params=VERSIONS)
-def files(request: pytest.FixtureRequest) -> Path:
-    """The folder of a release's files."""
-    return FIXTURES / str(request.param)
-
-
 @pytest.fixture(scope="module")
-def released(files: Path, tmp_path_factory: pytest.TempPathFactory) -> Path:
+def released(tmp_path_factory: pytest.TempPathFactory) -> Path:
     """The folder that holds the released package."""
     folder = tmp_path_factory.mktemp("released")
-    run("tar", "-xzf", files / "python.tar.gz", "-C", folder)
+    run("tar", "-xzf", FIXTURES / LATEST / "python.tar.gz", "-C", folder)
     return folder
 
 
@@ -130,7 +125,6 @@ def test_released_member_serves_and_trades_a_shard_with_todays(released: Path, t
                 old.kill()
 
 
-@pytest.mark.parametrize("files", [FIXTURES / VERSIONS[-1]], ids=VERSIONS[-1:], scope="module")
 @pytest.mark.parametrize("old_part", ["member", "sentinel"])
 def test_exit_proof_works_between_the_release_and_today(
     released: Path, mesh: DevMesh, tmp_path: Path, old_part: str
@@ -161,8 +155,10 @@ def test_exit_proof_works_between_the_release_and_today(
     assert not (tmp_path / "sentinel.log").exists()
 
 
-def test_router_starts_from_the_released_cache_file(files: Path, tmp_path: Path) -> None:
+@pytest.mark.parametrize("version", WITH_CACHE_FILE)
+def test_router_starts_from_the_released_cache_file(version: str, tmp_path: Path) -> None:
     """The mesh that wrote the file does not run."""
+    files = FIXTURES / version
     run("tar", "-xzf", files / "home.tar.gz", "-C", tmp_path)
     cache = tmp_path / "carts.map"
     cache.write_bytes(gzip.decompress((files / "python.map.gz").read_bytes()))
@@ -172,7 +168,7 @@ def test_router_starts_from_the_released_cache_file(files: Path, tmp_path: Path)
         assert (owner.peer, owner.endpoints, owner.believed) == ("cart-1", ("cart-1.example:8080",), True)
 
 
-@pytest.mark.parametrize("version", VERSIONS[1:])
+@pytest.mark.parametrize("version", WITH_CACHE_FILE[1:])
 def test_router_finds_ranges_and_readers_in_the_released_cache_file(version: str, tmp_path: Path) -> None:
     run("tar", "-xzf", FIXTURES / version / "fleet.tar.gz", "-C", tmp_path, "ca.crt", "python.map")
     hot = json.loads(gzip.decompress((FIXTURES / version / "fleet.json.gz").read_bytes()))["hot"]

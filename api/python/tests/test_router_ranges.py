@@ -93,7 +93,7 @@ def test_invalid_range_is_refused(first: str, last: str) -> None:
 
 def test_cache_file_keeps_ranges_and_readers_and_a_fixed_map_keeps_version_1(node: FakeNode, tmp_path: Path) -> None:
     def write(name: str, *shards: v1.Shard) -> bool:
-        """Returns true if release 0.2 accepts the file."""
+        """Returns true if the file has version 1."""
         node.reply("WatchShards", begun(), snapshot(7, *shards))
         Router.connect("orders", context=node.context(), cache=tmp_path / name).close()
         data = (tmp_path / name).read_bytes()

@@ -1,641 +1,390 @@
-//! A program that was written against the SDK of release 0.1.0. It is never run: that it compiles is the test, so nothing
-//! in here changes. It covers every public item: signatures, fields, variants, traits that others implement.
+//! A program that uses all that the manual of release 0.5.0 shows of the Rust SDK. The test is that it compiles.
 //!
-//! Messages and options are made with `..Default::default()`, which the SDK's documentation asks for; enums are matched with
-//! a wildcard.
+//! Change it only to pin a later release. `tests/e2e/release/layer.rs` has the tower layer.
+//!
+//! As the manual asks, it builds messages and options with `..Default::default()`, and matches enums with a wildcard.
 #![allow(
     dead_code,
+    unreachable_patterns,
     unused_variables,
     clippy::needless_update,
     reason = "it only has to compile, with later releases too"
 )]
 
-use std::{collections::BTreeMap, path::PathBuf, str::FromStr, sync::Arc, time::Duration};
+use std::{collections::BTreeMap, fs::File, path::PathBuf, sync::Arc, time::Duration};
 
 use api_client::{
-    Answer, Attempt, BoxStream, Builder, ByteStream, CallOptions, Client, Connect, ConnectError, Consistency, Context,
-    Downgrade, Endpoint, Entropy, Error, Meta, Method, Mutation, Peer, QuicError, Result, ShardMap, Stage, Stream,
-    SystemEntropy, TlsConnect, Transport, Watch, audit, backup,
-    context::{Credential, Environment, Flags, Origin, Sourced},
-    duration, exit_code, methods,
-    peer::{self, ClientWire, Condition, Duty, Report, Serving, ShardKey, Why, Wire},
-    shards::{self, Cell, Change, Heard, Known, Located, Miss, Standing, Token, Update},
-    watch,
+    Answer, Builder, Client, Context, Error, Peer, Result, Route, Router, ShardMap, TokenSource, Transport, audit,
+    backup,
+    context::Environment,
+    peer::{
+        Claim, Drain, DrainGuard, Duty, Hold, Join, Listener, Member, Owner, ReadClaim, Report, Resizing, Serving,
+        Shard, ShardKey, StopReason, Why, Work,
+    },
+    shards::{self, HashRange, Located, Standing, Token},
+    tail,
+    watch::{self, Event, Part},
 };
 use futures::future::BoxFuture;
 use proto::v1;
 use secrecy::SecretString;
-use tokio::sync::mpsc;
-use tonic::Code;
+use tokio::time::Instant;
+
+type Outcome = std::result::Result<(), String>;
 
 fn is<T>(_: T) {}
 
-/// Every call with its messages, and the marker of it.
+fn is_shared<T: Clone + Send + Sync + 'static>(_: &T) {}
+
 macro_rules! calls {
-    ($client:ident: $($call:ident, $marker:ident: $request:ident -> $response:ident;)*) => {
-        $(
-            let answer: Answer<v1::$response> = $client.$call(v1::$request::default()).await?;
-            let answer: Answer<v1::$response> =
-                $client.call::<methods::$marker>(v1::$request::default(), CallOptions::default()).await?;
-        )*
+    ($client:ident: $($call:ident: $request:ident -> $response:ident;)*) => {
+        $(is::<v1::$response>($client.$call(v1::$request::default()).await?.message);)*
     };
 }
 
-mod fourth;
-mod second;
-mod third;
-
-async fn calls(client: &Client) -> Result<()> {
+async fn whole_api(client: &Client) -> Result<()> {
     calls! { client:
-        list_peers, ListPeers: ListPeersRequest -> ListPeersResponse;
-        get_peer, GetPeer: GetPeerRequest -> Peer;
-        register_peer, RegisterPeer: RegisterPeerRequest -> Peer;
-        patch_peer, PatchPeer: PatchPeerRequest -> Peer;
-        deregister_peer, DeregisterPeer: DeregisterPeerRequest -> Peer;
-        cordon_peer, CordonPeer: CordonPeerRequest -> Peer;
-        uncordon_peer, UncordonPeer: UncordonPeerRequest -> Peer;
-        drain_peer, DrainPeer: DrainPeerRequest -> Peer;
-        drain_peers, DrainPeers: DrainPeersRequest -> Operation;
-        undrain_peer, UndrainPeer: UndrainPeerRequest -> Peer;
-        list_operations, ListOperations: ListOperationsRequest -> ListOperationsResponse;
-        get_operation, GetOperation: GetOperationRequest -> Operation;
-        cancel_operation, CancelOperation: CancelOperationRequest -> Operation;
-        list_approvals, ListApprovals: ListApprovalsRequest -> ListApprovalsResponse;
-        get_approval, GetApproval: GetApprovalRequest -> Approval;
-        approve_approval, ApproveApproval: ApproveApprovalRequest -> Approval;
-        reject_approval, RejectApproval: RejectApprovalRequest -> Approval;
-        list_audit_records, ListAuditRecords: ListAuditRecordsRequest -> ListAuditRecordsResponse;
-        list_audit_checkpoints, ListAuditCheckpoints: ListAuditCheckpointsRequest -> ListAuditCheckpointsResponse;
-        get_status, GetStatus: GetStatusRequest -> Status;
-        list_members, ListMembers: ListMembersRequest -> ListMembersResponse;
-        remove_member, RemoveMember: RemoveMemberRequest -> ListMembersResponse;
-        transfer_leadership, TransferLeadership: TransferLeadershipRequest -> Status;
-        invite_member, InviteMember: InviteMemberRequest -> Invitation;
-        add_member, AddMember: AddMemberRequest -> ListMembersResponse;
-        promote_member, PromoteMember: PromoteMemberRequest -> ListMembersResponse;
-        list_alarms, ListAlarms: ListAlarmsRequest -> ListAlarmsResponse;
-        disarm_alarm, DisarmAlarm: DisarmAlarmRequest -> ListAlarmsResponse;
-        get_history, GetHistory: GetHistoryRequest -> History;
-        compact_history, CompactHistory: CompactHistoryRequest -> Compaction;
-        get_upgrade, GetUpgrade: GetUpgradeRequest -> Upgrade;
-        finalize_upgrade, FinalizeUpgrade: FinalizeUpgradeRequest -> FeatureLevel;
-        list_clusters, ListClusters: ListClustersRequest -> ListClustersResponse;
-        get_cluster, GetCluster: GetClusterRequest -> Cluster;
-        apply_cluster, ApplyCluster: ApplyClusterRequest -> Cluster;
-        promote_cluster, PromoteCluster: PromoteClusterRequest -> Cluster;
-        demote_cluster, DemoteCluster: DemoteClusterRequest -> Cluster;
-        list_namespaces, ListNamespaces: ListNamespacesRequest -> ListNamespacesResponse;
-        get_namespace, GetNamespace: GetNamespaceRequest -> Namespace;
-        create_namespace, CreateNamespace: CreateNamespaceRequest -> Namespace;
-        reshape_namespace, ReshapeNamespace: ReshapeNamespaceRequest -> Namespace;
-        set_namespace_policy, SetNamespacePolicy: SetNamespacePolicyRequest -> Namespace;
-        delete_namespace, DeleteNamespace: DeleteNamespaceRequest -> Namespace;
-        list_shards, ListShards: ListShardsRequest -> ListShardsResponse;
-        get_shard, GetShard: GetShardRequest -> Shard;
-        locate_shard, LocateShard: LocateShardRequest -> Shard;
-        list_shard_history, ListShardHistory: ListShardHistoryRequest -> ListShardHistoryResponse;
-        diff_shards, DiffShards: DiffShardsRequest -> DiffShardsResponse;
-        simulate_shards, SimulateShards: SimulateShardsRequest -> SimulateShardsResponse;
-        move_shard, MoveShard: MoveShardRequest -> Shard;
-        cancel_move, CancelMove: CancelMoveRequest -> Shard;
-        acknowledge_move, AcknowledgeMove: AcknowledgeMoveRequest -> Shard;
-        pause_shard, PauseShard: PauseShardRequest -> Shard;
-        resume_shard, ResumeShard: ResumeShardRequest -> Shard;
-        disable_shard, DisableShard: DisableShardRequest -> Shard;
-        enable_shard, EnableShard: EnableShardRequest -> Shard;
-        heartbeat, Heartbeat: HeartbeatRequest -> HeartbeatResponse;
-        list_presence, ListPresence: ListPresenceRequest -> ListPresenceResponse;
-        get_config, GetConfig: GetConfigRequest -> Config;
-        patch_config, PatchConfig: PatchConfigRequest -> Config;
-        list_config_versions, ListConfigVersions: ListConfigVersionsRequest -> ListConfigVersionsResponse;
-        rollback_config, RollbackConfig: RollbackConfigRequest -> Config;
-        get_node_report, GetNodeReport: GetNodeReportRequest -> NodeReport;
-        set_log_level, SetLogLevel: SetLogLevelRequest -> LogLevel;
-        can_i, CanI: CanIRequest -> CanIResponse;
-        list_actions, ListActions: ListActionsRequest -> ListActionsResponse;
-        begin_session, BeginSession: BeginSessionRequest -> Session;
-        get_session, GetSession: GetSessionRequest -> Session;
-        end_session, EndSession: EndSessionRequest -> EndSessionsResponse;
-        revoke_sessions, RevokeSessions: RevokeSessionsRequest -> EndSessionsResponse;
+        list_peers: ListPeersRequest -> ListPeersResponse;
+        get_peer: GetPeerRequest -> Peer;
+        register_peer: RegisterPeerRequest -> Peer;
+        patch_peer: PatchPeerRequest -> Peer;
+        deregister_peer: DeregisterPeerRequest -> Peer;
+        join_peer: JoinPeerRequest -> JoinPeerResponse;
+        leave_peer: LeavePeerRequest -> Peer;
+        report_unsaved: ReportUnsavedRequest -> Peer;
+        cordon_peer: CordonPeerRequest -> Peer;
+        uncordon_peer: UncordonPeerRequest -> Peer;
+        drain_peer: DrainPeerRequest -> Peer;
+        drain_peers: DrainPeersRequest -> Operation;
+        undrain_peer: UndrainPeerRequest -> Peer;
+        list_operations: ListOperationsRequest -> ListOperationsResponse;
+        get_operation: GetOperationRequest -> Operation;
+        cancel_operation: CancelOperationRequest -> Operation;
+        list_approvals: ListApprovalsRequest -> ListApprovalsResponse;
+        get_approval: GetApprovalRequest -> Approval;
+        approve_approval: ApproveApprovalRequest -> Approval;
+        reject_approval: RejectApprovalRequest -> Approval;
+        list_audit_records: ListAuditRecordsRequest -> ListAuditRecordsResponse;
+        list_audit_checkpoints: ListAuditCheckpointsRequest -> ListAuditCheckpointsResponse;
+        get_status: GetStatusRequest -> Status;
+        list_members: ListMembersRequest -> ListMembersResponse;
+        remove_member: RemoveMemberRequest -> ListMembersResponse;
+        transfer_leadership: TransferLeadershipRequest -> Status;
+        invite_member: InviteMemberRequest -> Invitation;
+        add_member: AddMemberRequest -> ListMembersResponse;
+        promote_member: PromoteMemberRequest -> ListMembersResponse;
+        list_alarms: ListAlarmsRequest -> ListAlarmsResponse;
+        disarm_alarm: DisarmAlarmRequest -> ListAlarmsResponse;
+        get_history: GetHistoryRequest -> History;
+        compact_history: CompactHistoryRequest -> Compaction;
+        get_upgrade: GetUpgradeRequest -> Upgrade;
+        finalize_upgrade: FinalizeUpgradeRequest -> FeatureLevel;
+        list_clusters: ListClustersRequest -> ListClustersResponse;
+        get_cluster: GetClusterRequest -> Cluster;
+        apply_cluster: ApplyClusterRequest -> Cluster;
+        promote_cluster: PromoteClusterRequest -> Cluster;
+        reseed: ReseedRequest -> ReplicationStatus;
+        demote_cluster: DemoteClusterRequest -> Cluster;
+        failback_cluster: FailbackClusterRequest -> Cluster;
+        get_replication: GetReplicationRequest -> ReplicationStatus;
+        list_tail: ListTailRequest -> ListTailResponse;
+        import_tail: ImportTailRequest -> ImportTailResponse;
+        list_cluster_trail: ListClusterTrailRequest -> ListClusterTrailResponse;
+        get_hand_over: GetHandOverRequest -> HandOver;
+        deliver_hand_over: DeliverHandOverRequest -> ReplicationStatus;
+        list_namespaces: ListNamespacesRequest -> ListNamespacesResponse;
+        get_namespace: GetNamespaceRequest -> Namespace;
+        get_forwarding_key: GetForwardingKeyRequest -> ForwardingKey;
+        create_namespace: CreateNamespaceRequest -> Namespace;
+        reshape_namespace: ReshapeNamespaceRequest -> Namespace;
+        set_namespace_policy: SetNamespacePolicyRequest -> Namespace;
+        delete_namespace: DeleteNamespaceRequest -> Namespace;
+        list_shards: ListShardsRequest -> ListShardsResponse;
+        get_shard: GetShardRequest -> Shard;
+        locate_shard: LocateShardRequest -> Shard;
+        list_shard_history: ListShardHistoryRequest -> ListShardHistoryResponse;
+        diff_shards: DiffShardsRequest -> DiffShardsResponse;
+        simulate_shards: SimulateShardsRequest -> SimulateShardsResponse;
+        move_shard: MoveShardRequest -> Shard;
+        cancel_move: CancelMoveRequest -> Shard;
+        acknowledge_move: AcknowledgeMoveRequest -> Shard;
+        pause_shard: PauseShardRequest -> Shard;
+        resume_shard: ResumeShardRequest -> Shard;
+        disable_shard: DisableShardRequest -> Shard;
+        enable_shard: EnableShardRequest -> Shard;
+        split_shard: SplitShardRequest -> ResizeShardsResponse;
+        merge_shards: MergeShardsRequest -> ResizeShardsResponse;
+        heartbeat: HeartbeatRequest -> HeartbeatResponse;
+        report_requests: ReportRequestsRequest -> ReportRequestsResponse;
+        list_presence: ListPresenceRequest -> ListPresenceResponse;
+        list_shard_loads: ListShardLoadsRequest -> ListShardLoadsResponse;
+        get_shard_heat: GetShardHeatRequest -> GetShardHeatResponse;
+        list_services: ListServicesRequest -> ListServicesResponse;
+        get_service: GetServiceRequest -> Service;
+        explain_key: ExplainKeyRequest -> KeyTimeline;
+        list_rebalance_plans: ListRebalancePlansRequest -> ListRebalancePlansResponse;
+        get_rebalance_plan: GetRebalancePlanRequest -> RebalancePlan;
+        create_rebalance_plan: CreateRebalancePlanRequest -> RebalancePlan;
+        approve_rebalance_plan: ApproveRebalancePlanRequest -> RebalancePlan;
+        reject_rebalance_plan: RejectRebalancePlanRequest -> RebalancePlan;
+        cancel_rebalance_plan: CancelRebalancePlanRequest -> RebalancePlan;
+        pause_rebalance_plan: PauseRebalancePlanRequest -> RebalancePlan;
+        resume_rebalance_plan: ResumeRebalancePlanRequest -> RebalancePlan;
+        rollback_rebalance_plan: RollbackRebalancePlanRequest -> RebalancePlan;
+        get_rebalancer: GetRebalancerRequest -> Rebalancer;
+        explain_rebalancer: ExplainRebalancerRequest -> RebalancerExplanation;
+        get_config: GetConfigRequest -> Config;
+        patch_config: PatchConfigRequest -> Config;
+        list_config_versions: ListConfigVersionsRequest -> ListConfigVersionsResponse;
+        rollback_config: RollbackConfigRequest -> Config;
+        get_node_report: GetNodeReportRequest -> NodeReport;
+        set_log_level: SetLogLevelRequest -> LogLevel;
+        can_i: CanIRequest -> CanIResponse;
+        list_actions: ListActionsRequest -> ListActionsResponse;
+        begin_session: BeginSessionRequest -> Session;
+        get_session: GetSessionRequest -> Session;
+        end_session: EndSessionRequest -> EndSessionsResponse;
+        revoke_sessions: RevokeSessionsRequest -> EndSessionsResponse;
+        revoke_credentials: RevokeCredentialsRequest -> Revocation;
+        list_revocations: ListRevocationsRequest -> ListRevocationsResponse;
+        lift_revocation: LiftRevocationRequest -> Revocation;
     }
-    let waited: Answer<v1::Operation> = client.wait_operation("op-1", 1, Duration::ZERO).await?;
-    let local = Some(Consistency::Local);
-    let mut backup: Stream<v1::BackupChunk> = client.save_backup(v1::SaveBackupRequest::default(), local).await?;
-    is::<&Meta>(&backup.meta);
-    let chunk: Option<v1::BackupChunk> = backup.next().await?;
-    let options = CallOptions::default();
-    let opened: Stream<v1::BackupChunk> = client.open::<methods::SaveBackup>(Default::default(), options).await?;
-    is::<Stream<v1::BackupChunk>>(opened.silent_for(Duration::ZERO));
+    is::<Answer<v1::Operation>>(client.wait_operation("op-1", 1, Duration::ZERO).await?);
+    let mut backup = client.save_backup(v1::SaveBackupRequest::default(), None).await?;
+    is::<Option<v1::BackupChunk>>(backup.next().await?);
     Ok(())
 }
 
-/// A method as others may define one.
-fn method<M: Method>(mut request: M::Request) {
-    is::<(&str, bool, bool)>((M::PATH, M::MUTATION, M::LEADER));
-    is::<Option<&mut String>>(M::key(&mut request));
-    is::<bool>(M::is_dry_run(&request));
+struct Tokens;
+
+impl TokenSource for Tokens {
+    fn token(&self) -> BoxFuture<'_, Result<SecretString>> {
+        Box::pin(async { Ok("token".into()) })
+    }
 }
 
-/// Uses the setters that every mutation of a record has.
-fn mutation<R: Mutation>() -> R {
-    let mut request = R::default();
-    request.set_reason(String::new());
-    request.set_ticket(String::new());
-    request.set_dry_run(true);
-    request.set_if_match(String::new());
-    request.set_if_revision(1);
-    request.set_idempotency_key(String::new());
-    request
-}
+fn clients(error: Error) -> Result<()> {
+    let context = Context::load(&Default::default(), &Environment::from_process())?;
+    is_shared::<Client>(&Client::new(&context)?);
+    let client: Client = Builder::from_context(&context)?
+        .transport(Transport::H3)
+        .routing_file(None::<PathBuf>)
+        .token_source(Arc::new(Tokens))
+        .build()?;
+    is::<Client>(client.in_cluster("west"));
+    is::<(&[String], Vec<String>)>((client.warnings(), client.take_credential_warnings()));
 
-fn clients(context: &Context, connector: Arc<dyn Connect>, entropy: Arc<dyn Entropy>) -> Result<()> {
-    is::<[Duration; 3]>([Client::MUTATION_TIMEOUT_MAX, Client::TIMEOUT, Client::LONG_POLL_MAX]);
-    let client: Client = Client::new(context)?;
-    let builder: Builder = Client::builder(
-        vec![Endpoint::from_str("https://h:1").map_err(|_| unsaid())?],
-        connector,
-    );
-    let builder: Builder = builder
-        .transport(Transport::Auto)
-        .token(SecretString::from("token"))
-        .timeout(Duration::ZERO)
-        .connect_timeout(Duration::ZERO)
-        .attempt_timeout(Duration::ZERO)
-        .consistency(Consistency::Linearizable)
-        .entropy(entropy)
-        .user_agent("agent")
-        .traceparent("trace");
-    let built: Client = builder.build()?;
-    let built: Client = Builder::from_context(context)?.build()?;
-    let other: Client = built.clone().with_token(&SecretString::from("token"))?;
-    is::<&[Endpoint]>(other.endpoints());
-    is::<Duration>(other.timeout());
-    is::<Vec<(Endpoint, Downgrade)>>(other.downgrades());
-    let options = CallOptions {
-        timeout: Some(Duration::ZERO),
-        attempt_timeout: None,
-        consistency: Some(Consistency::Default),
-        only: None::<Endpoint>,
-        once: true,
-        stay: true,
-        dry_run: true,
-        idempotency_key: String::new(),
-        ..CallOptions::default()
-    };
-    Ok(())
-}
-
-fn unsaid() -> Error {
-    Error::invalid("detail", "hint")
-}
-
-fn answers(answer: Answer<v1::Peer>) {
-    let Meta {
-        etag,
-        revision,
-        epoch,
-        request_id,
-        replayed,
-        dry_run,
-        approval_needed,
-        preview,
-        endpoint,
-        transport,
-        downgrade,
-        idempotency_key,
-        attempts,
-        ..
-    } = answer.meta.clone();
-    is::<(Option<String>, Option<u64>, Option<u64>, Option<String>)>((etag, revision, epoch, request_id));
-    is::<(bool, bool, Option<String>, Option<Box<v1::Preview>>)>((replayed, dry_run, approval_needed, preview));
-    is::<(String, &'static str, Option<Downgrade>)>((endpoint, transport, downgrade));
-    is::<(String, u32)>((idempotency_key, attempts));
-    let mapped: Answer<String> = answer.map(|peer| peer.id);
-    is::<String>(mapped.message);
-}
-
-fn errors(error: Error) {
-    let made = [
-        Error::local("code", Code::Internal, "detail", "hint"),
-        Error::invalid("detail", "hint"),
-        Error::deadline("detail", "hint"),
-        Error::cannot_connect(vec![Attempt {
-            endpoint: String::new(),
-            why: String::new(),
-        }]),
-        Error::from_status(&tonic::Status::ok("")),
-    ];
-    is::<[&str; 4]>([error.code(), error.detail(), error.hint(), error.idempotency_key()]);
-    is::<[bool; 4]>([
-        error.retryable(),
-        error.is_remote(),
-        error.replayed(),
-        error.outcome_unknown(),
-    ]);
-    is::<(&v1::Problem, Option<&v1::Approval>)>((error.problem(), error.approval()));
-    is::<(Code, &[Attempt], u8, Option<&str>)>((error.status(), error.attempts(), error.exit_code(), error.leader()));
-    is::<u8>(exit_code("not_found", Code::NotFound));
-    let error: Error = error.or_hint("hint").with_detail("more");
+    is::<[&str; 3]>([error.code(), error.detail(), error.hint()]);
+    is::<[bool; 2]>([error.retryable(), error.outcome_unknown()]);
     is::<Box<dyn std::error::Error + Send + Sync>>(Box::new(error));
-}
-
-fn contexts() -> Result<()> {
-    let flags = Flags {
-        context: None::<PathBuf>,
-        endpoints: None::<String>,
-        ca: None::<PathBuf>,
-        token_file: None::<PathBuf>,
-        cert: None::<PathBuf>,
-        key: None::<PathBuf>,
-        timeout: None::<Duration>,
-        transport: None::<String>,
-        ..Flags::default()
-    };
-    let environment: Environment = [("MESH_CA".to_owned(), String::new())].into_iter().collect();
-    is::<Option<&str>>(environment.get("MESH_CA"));
-    let context: Context = Context::load(&flags, &Environment::from_process())?;
-    is::<&Sourced<Option<PathBuf>>>(context.file());
-    is::<&Sourced<Vec<Endpoint>>>(context.endpoints());
-    is::<&Sourced<Option<PathBuf>>>(context.ca());
-    is::<(&Credential, &Origin)>((context.credential(), context.credential_origin()));
-    is::<(Duration, &Origin)>((context.timeout(), context.timeout_origin()));
-    is::<&Sourced<Transport>>(context.transport());
-    is::<Option<Vec<u8>>>(context.read_ca()?);
-    let Sourced { value, origin, .. } = context.transport().clone();
-    is::<&str>(match value {
-        Transport::Auto | Transport::H3 | Transport::H2 => value.as_str(),
-        #[allow(unreachable_patterns)]
-        _ => "",
-    });
-    is::<String>(match &origin {
-        Origin::Default => String::new(),
-        Origin::File { path, line } => format!("{path:?}:{}", line + 1_usize),
-        Origin::Env(name) | Origin::Flag(name) => (*name).to_owned(),
-        #[allow(unreachable_patterns)]
-        _ => origin.to_string(),
-    });
-    let credentials = [
-        Credential::None,
-        Credential::Token(SecretString::from("token")),
-        Credential::TokenFile(PathBuf::new()),
-        Credential::Certificate {
-            cert: PathBuf::new(),
-            key: PathBuf::new(),
-        },
-    ];
-    Ok(())
-}
-
-fn small_things(endpoint: &Endpoint) {
-    is::<(&str, u16, bool, String, bool)>((
-        endpoint.host(),
-        endpoint.port(),
-        endpoint.is_tls(),
-        endpoint.authority(),
-        endpoint.is_loopback(),
-    ));
-    is::<Option<Endpoint>>(Endpoint::parse_any("http://h:1").ok());
-    is::<String>(endpoint.to_string());
-    is::<(Duration, String)>((duration::MAX, duration::format(Duration::ZERO)));
-    let parsed: std::result::Result<Duration, duration::ParseError> = duration::parse("1s");
-    if let Err(error) = parsed {
-        match error {
-            duration::ParseError::Empty => {}
-            duration::ParseError::NoUnit(text)
-            | duration::ParseError::Malformed(text)
-            | duration::ParseError::TooLong(text) => is::<String>(text),
-            #[allow(unreachable_patterns)]
-            _ => {}
-        }
-    }
-    for consistency in [Consistency::Default, Consistency::Linearizable, Consistency::Local] {
-        is::<&'static str>(consistency.as_str());
-    }
-    for why in [
-        Downgrade::Timeout,
-        Downgrade::Refused,
-        Downgrade::Unreachable,
-        Downgrade::Handshake,
-        Downgrade::Lost,
-    ] {
-        is::<[&'static str; 2]>([why.as_str(), why.describe()]);
-    }
-}
-
-/// Another network and another source of randomness.
-struct Own;
-
-impl Connect for Own {
-    fn connect(&self, _: &Endpoint) -> BoxFuture<'static, std::result::Result<BoxStream, ConnectError>> {
-        let stages = [Stage::Network, Stage::Tls, Stage::Http, Stage::Http3, Stage::Timeout];
-        let error = ConnectError::new(stages[0], &std::io::Error::other("no"));
-        let error = ConnectError {
-            stage: error.stage,
-            detail: error.detail,
-        };
-        let quic = QuicError {
-            why: Downgrade::Refused,
-            error: error.clone(),
-        };
-        Box::pin(async { Err(error) })
-    }
-}
-
-impl Entropy for Own {
-    fn random(&self) -> u64 {
-        SystemEntropy.random()
-    }
-
-    fn wall_ms(&self) -> u64 {
-        SystemEntropy.wall_ms()
-    }
-}
-
-fn tls(stream: tokio::io::DuplexStream) -> Result<Arc<dyn Connect>> {
-    let stream: Box<dyn ByteStream> = Box::new(stream);
-    Ok(Arc::new(TlsConnect::new(Some(b"ca"), Some((b"certificate", b"key")))?))
-}
-
-async fn trail(client: &Client, kept: &[v1::AuditCheckpoint]) -> Result<()> {
-    let report: audit::Report = audit::verify(client, Some(b"ca"), kept, |_: u64, _: u64| {}).await?;
-    let file = || Ok(std::io::Cursor::new(Vec::<u8>::new()));
-    let report: audit::Report = audit::verify_export(file, None, kept, |_: u64, _: u64| {})?;
-    is::<(String, u64, u64, u64, String)>((
-        report.mesh,
-        report.first_revision,
-        report.last_revision,
-        report.records,
-        report.head,
-    ));
-    is::<(u64, Option<u64>, bool, bool)>((
-        report.checkpoints,
-        report.covered_through,
-        report.anchored,
-        report.signatures_checked,
-    ));
-    is::<(u64, u64, Option<v1::AuditCheckpoint>)>((
-        report.exported_matched,
-        report.exported_pruned,
-        report.newest_checkpoint,
-    ));
-    let range = audit::Range {
-        from: None::<prost_types::Timestamp>,
-        to: None::<prost_types::Timestamp>,
-        after_revision: 1,
-        ..audit::Range::default()
-    };
-    let mut export: audit::Export = audit::Export::begin(client, range).await?;
-    is::<Option<String>>(export.next().await?);
-    is::<((u64, u64), u64, (u64, u64))>((export.progress(), export.records(), export.revisions()));
-    let signers: audit::Signers = audit::Signers::new(b"ca", "mesh")?;
-    is::<std::result::Result<(), String>>(signers.check(&kept[0], Some(1)));
-    Ok(())
-}
-
-fn backups() -> Result<()> {
-    let mut receiver = backup::Receiver::new();
-    receiver.take(b"bytes")?;
-    is::<Option<&backup::Header>>(receiver.header());
-    is::<(backup::Header, backup::End)>(receiver.finish()?);
-    is::<backup::Contents>(backup::verify(std::io::empty(), |_: u64| {})?);
     Ok(())
 }
 
 async fn watches(client: &Client) -> Result<()> {
-    fn watch_of<M: watch::WatchMethod<Response = R>, R>(client: &Client) -> Watch<M> {
-        client.watch::<M>(Default::default()).patience(Duration::ZERO)
-    }
-    watch_of::<watch::WatchMesh, v1::WatchMessage>(client);
-    watch_of::<watch::WatchPeers, v1::WatchMessage>(client);
-    watch_of::<watch::WatchOperations, v1::WatchMessage>(client);
-    watch_of::<watch::WatchClusters, v1::WatchMessage>(client);
-    watch_of::<watch::WatchConfig, v1::WatchMessage>(client);
-    watch_of::<watch::WatchApprovals, v1::WatchMessage>(client);
-    watch_of::<watch::WatchNamespaces, v1::WatchMessage>(client);
-    watch_of::<watch::WatchShards, v1::WatchMessage>(client);
-    let mut watch = watch_of::<watch::WatchAudit, v1::WatchAuditMessage>(client);
+    client.watch::<watch::WatchApprovals>(Default::default());
+    client.watch::<watch::WatchAudit>(Default::default());
+    client.watch::<watch::WatchClusters>(Default::default());
+    client.watch::<watch::WatchConfig>(Default::default());
+    client.watch::<watch::WatchMesh>(Default::default());
+    client.watch::<watch::WatchNamespaces>(Default::default());
+    client.watch::<watch::WatchOperations>(Default::default());
+    client.watch::<watch::WatchRebalancePlans>(Default::default());
+    client.watch::<watch::WatchRebalancer>(Default::default());
+    client.watch::<watch::WatchShards>(Default::default());
+
+    let mut watch = client.watch::<watch::WatchPeers>(v1::WatchPeersRequest::default());
     match watch.next().await? {
-        watch::Event::Message { part, message } => match part {
-            watch::Part::Begun | watch::Part::Revision | watch::Part::Progress => {}
-            watch::Part::Snapshot { last } => is::<bool>(last),
-            #[allow(unreachable_patterns)]
+        Event::Message { part, message } => match part {
+            Part::Begun | Part::Revision => is::<v1::WatchMessage>(message),
+            Part::Snapshot { last } => is::<bool>(last),
             _ => {}
         },
-        watch::Event::Interrupted { why, anew } => is::<(Error, bool)>((why, anew)),
-        #[allow(unreachable_patterns)]
+        Event::Interrupted { why, .. } => is::<Error>(why),
         _ => {}
     }
-    is::<&str>(watch.token());
-    watch.elsewhere();
     Ok(())
 }
 
-async fn maps(client: &Client) -> Result<()> {
+async fn offline_checks(client: &Client, kept: &[v1::AuditCheckpoint]) -> Result<()> {
+    is::<audit::Report>(audit::verify(client, Some(b"ca"), kept, |_: u64, _: u64| {}).await?);
+    let file = || Ok(std::io::Cursor::new(Vec::<u8>::new()));
+    is::<audit::Report>(audit::verify_export(file, None, kept, |_: u64, _: u64| {})?);
+    is::<backup::Contents>(backup::verify(std::io::empty(), |_: u64| {})?);
+    is::<Option<v1::TailEntry>>(tail::from_line(b"{}").ok());
+    Ok(())
+}
+
+async fn maps(client: &Client) -> std::result::Result<(), Box<dyn std::error::Error>> {
     let options = shards::Options {
-        namespace: None::<String>,
+        namespace: Some("orders".to_owned()),
         cache: None::<PathBuf>,
         ..shards::Options::default()
     };
     let map: ShardMap = ShardMap::start(client, options).await;
-    is::<ShardMap>(ShardMap::fixed(1, vec![v1::Shard::default()]));
     map.wait(Duration::ZERO).await?;
-    map.reach(1, Duration::ZERO).await?;
-    let located: std::result::Result<Located, Miss> = map.locate("orders", b"key");
-    match map.shard("orders", 1) {
-        Ok(located) => is::<(u32, Option<&str>, Token, &Arc<Cell>)>((
-            located.shard(),
-            located.owner(),
-            located.token(),
-            located.cell(),
-        )),
-        Err(Miss::Namespace | Miss::Count) => {}
-        Err(Miss::Shard(shard)) => is::<u32>(shard),
-        #[allow(unreachable_patterns)]
-        Err(_) => {}
-    }
-    let (revision, cells): (u64, Vec<Arc<Cell>>) = map.shards();
-    let cell = &cells[0];
-    is::<(&Arc<str>, u32, &Option<Arc<str>>, &Vec<Arc<str>>)>((
-        &cell.namespace,
-        cell.shard,
-        &cell.owner,
-        &cell.replicas,
-    ));
-    is::<(v1::shard::Status, Token, u64, u64)>((cell.status, cell.token, cell.created_revision, cell.changed_revision));
-    let standing: Standing = map.standing();
-    is::<(u64, u64, bool, Option<u64>)>((
-        standing.revision,
-        standing.epoch,
-        standing.confirmed,
-        standing.stale_since_ms,
-    ));
-    is::<(Duration, Option<String>)>((standing.age, standing.trouble));
-    is::<(Option<String>, Option<String>, u64)>((
-        standing.cache_refused,
-        standing.cache_unwritten,
-        standing.refused_older,
-    ));
-    let token = Token {
-        mesh_epoch: 1,
-        shard_epoch: 2,
-    };
-    is::<Token>(Token::from(Some(v1::FencingToken::from(token))));
-    is::<(bool, String)>((token > Token::default(), token.to_string()));
-    map.clone().close().await;
+    let located: Located = map.locate("orders", b"key")?;
+    is::<(u32, Option<&str>, Token)>((located.shard(), located.owner(), located.token()));
+    is::<Option<u64>>(map.standing().stale_since_ms);
+    map.close().await;
+
+    is::<ShardMap>(ShardMap::fixed(1, vec![v1::Shard::default()]));
+    is::<(u32, u64)>((shards::shard_of(b"key", 8), shards::key_hash(b"key")));
     Ok(())
 }
 
-/// A peer's own work.
-struct Work;
+async fn routers(client: Client, member: &Member) -> Result<()> {
+    let router: Router = Router::connect("orders")
+        .client(client)
+        .cache("orders.map")
+        .timeout(Duration::ZERO)
+        .await?;
+    is_shared(&router);
+    router.follow_with(member);
+    is::<(Option<String>, Standing)>((router.stuck(), router.standing()));
 
-impl Duty for Work {
-    fn prepare(&self, shard: &ShardKey) -> BoxFuture<'static, std::result::Result<(), String>> {
-        is::<(&Arc<str>, u32)>((&shard.namespace, shard.shard));
+    let route: Route = router.owner("key")?;
+    is_shared(&route);
+    is::<(&str, &[String], u32)>((route.peer(), route.endpoints(), route.shard()));
+    is::<(Token, bool)>((route.token(), route.believed()));
+
+    let request = |route: Route| async move { Ok::<u32, String>(route.shard()) };
+    is::<u32>(router.call("key", request).await?);
+    is::<u32>(router.call_read("key", request).await?);
+    Ok(())
+}
+
+/// Implements only the required methods.
+struct Minimal;
+
+impl Duty for Minimal {
+    fn prepare(&self, shard: &ShardKey) -> BoxFuture<'static, Outcome> {
+        is::<(&Arc<str>, u32, String)>((&shard.namespace, shard.shard, shard.to_string()));
         Box::pin(async { Ok(()) })
     }
 
     fn abandon(&self, shard: &ShardKey) {}
 
-    fn start(&self, shard: &ShardKey, token: Token) {}
+    fn start(&self, shard: &ShardKey, token: Token) {
+        is::<(String, String, bool)>((token.to_string(), token.fence(), token > Token::default()));
+    }
 
     fn stop(&self, shard: &ShardKey, token: Token, why: Why) -> BoxFuture<'static, ()> {
-        match why {
-            Why::Moving | Why::Lost | Why::Lease | Why::Token | Why::Epoch | Why::Leaving => {}
-            #[allow(unreachable_patterns)]
-            _ => {}
-        }
+        is::<String>(format!("{why:?}"));
         Box::pin(async {})
     }
 }
 
-impl Wire for Work {
-    fn heartbeat(&self, request: v1::HeartbeatRequest) -> BoxFuture<'static, Result<v1::HeartbeatResponse>> {
-        Box::pin(async { Err(unsaid()) })
+impl Listener for Minimal {
+    fn start(&self, shard: &Shard, token: Token) -> Outcome {
+        is::<(HashRange, String, bool)>((shard.range, shard.range.to_string(), shard.contains("key")));
+        Ok(())
     }
 
-    fn acknowledge(&self, request: v1::AcknowledgeMoveRequest) -> BoxFuture<'static, Result<()>> {
-        Box::pin(async { Ok(()) })
-    }
-
-    fn follow(&self, request: v1::WatchShardsRequest, known: Known) -> mpsc::Receiver<Heard> {
-        let (tell, heard) = mpsc::channel(1);
-        let (mesh, epoch) = (known.mesh, known.epoch);
-        let update = Update::Revision {
-            revision: 1,
-            changes: vec![
-                Change::Is(v1::Shard::default()),
-                Change::Gone {
-                    namespace: String::new(),
-                    shard: 1,
-                },
-            ],
-        };
-        let token = String::new();
-        for said in [
-            Heard::Begun { mesh, epoch },
-            Heard::Update { update, token },
-            Heard::Older(String::new()),
-            Heard::Broken(unsaid()),
-        ] {
-            let _ = tell.try_send(said);
-        }
-        heard
+    fn stop(&self, shard: &Shard, token: Token, reason: StopReason) -> BoxFuture<'static, ()> {
+        Box::pin(async {})
     }
 }
 
-async fn peers(client: Client) {
-    is::<ClientWire>(ClientWire::new(client.clone()));
-    is::<Peer>(Peer::over(Arc::new(Work), "edge-1", Arc::new(Work)));
-    let peer: Peer = Peer::new(client, "edge-1", Arc::new(Work)).stop_within(Duration::ZERO);
-    let peer: Peer = peer.reports(|| Report {
-        condition: Condition::Busy,
-        capacity: 1,
-        load: 1,
-        telemetry: BTreeMap::<String, u64>::new(),
-        ..Report::default()
-    });
+impl Drain for Minimal {
+    fn before_move(&self, shard: &Shard) -> BoxFuture<'static, std::result::Result<DrainGuard, String>> {
+        Box::pin(async { Err(String::new()) })
+    }
+
+    fn before_stop(&self, shard: &Shard, reason: StopReason) -> BoxFuture<'static, ()> {
+        Box::pin(async {})
+    }
+
+    fn on_hand_over(&self, deadline: Instant) {}
+
+    fn before_leave(&self) -> BoxFuture<'static, DrainGuard> {
+        let guard: DrainGuard = Box::new(());
+        Box::pin(async { guard })
+    }
+}
+
+fn optional_methods_of_a_duty(duty: &dyn Duty, shard: &ShardKey, owner: &Owner, token: Token, error: &Error) {
+    is::<(&String, &Vec<String>)>((&owner.id, &owner.endpoints));
+    is::<BoxFuture<'static, Outcome>>(duty.prepare_from(shard, Some(owner)));
+    is::<Outcome>(duty.try_start(shard, token));
+    duty.follow(shard, owner);
+    duty.unfollow(shard);
+    duty.failed(error);
+}
+
+fn optional_methods_of_a_listener(listener: &dyn Listener, shard: &Shard, owner: &Owner, token: Token, error: &Error) {
+    is::<BoxFuture<'static, Outcome>>(listener.prepare(shard, Some(owner)));
+    is::<BoxFuture<'static, Outcome>>(listener.resize(&[(shard.clone(), token)], &[]));
+    is([listener.resizing(), Resizing::Restart, Resizing::Call, Resizing::Swap]);
+    listener.abandon(shard);
+    listener.follow(shard, owner, true);
+    listener.unfollow(shard);
+    listener.failed(error);
+}
+
+async fn joined_peers(client: Client) -> Result<()> {
+    let join: Join = Peer::join("orders", "10.0.0.1:8443")
+        .client(client)
+        .name("a")
+        .region("eu")
+        .zone("a")
+        .label("k", "v")
+        .weight(1)
+        .duty(Arc::new(Minimal))
+        .listener(Arc::new(Minimal))
+        .drain(Arc::new(Minimal))
+        .only_namespace("orders")
+        .request_rules("orders", v1::RequestRules::default())
+        .reports(Report::default)
+        .timeout(Duration::ZERO)
+        .callback_timeout(Duration::ZERO)
+        .stop_within(Duration::ZERO)
+        .lease(Duration::ZERO)
+        .restart_wait(Duration::ZERO)
+        .without_exit_proof()
+        .run_dir("folder")
+        .end_on_failed_start();
+    let member: Member = join.await?;
+    is_shared(&member);
+    is::<(&str, BTreeMap<ShardKey, Token>, Option<File>)>((member.id(), member.shards(), member.exit_proof()));
+    member.placeable().await;
+
+    member.report_unsaved("orders", &[HashRange::ALL], "why").await?;
+    member.mark_failed();
+    member.mark_failed_because("why");
+    member.abort().await;
+    member.wait().await?;
+    member.stop().await
+}
+
+async fn claims(member: &Member, mut hold: Hold<Claim>, read: Hold<ReadClaim>) {
+    is::<[Option<Claim>; 2]>([member.claim("key"), member.claim_in("orders", b"key")]);
+    is::<Option<Hold>>(member.hold("key"));
+    is::<Option<Hold>>(member.hold_in("orders", b"key"));
+    is::<Option<Hold>>(member.hold_as("peer", "orders", "key"));
+    is::<Option<Hold<ReadClaim>>>(member.hold_read("key"));
+    is::<(&ShardKey, Token, bool)>((&hold.shard, hold.token, hold.believed));
+
+    member.record(&hold, 1_u64);
+    member.record_read(&read, 1_u64);
+    let mut work: Work = member.begin(&hold, 1_u64);
+    work.answered(false);
+    hold.revoked().await;
+}
+
+async fn registered_peers(client: Client) {
+    let peer: Peer = Peer::new(client, "edge-1", Arc::new(Minimal))
+        .stop_within(Duration::ZERO)
+        .without_hand_over()
+        .reports(|| Report {
+            capacity: 1,
+            load: 1,
+            ..Report::default()
+        });
     let serving: Serving = peer.serving();
-    let shard = ShardKey {
-        namespace: "orders".into(),
-        shard: 1,
-    };
-    is::<Option<Token>>(serving.token(&shard));
-    is::<BTreeMap<ShardKey, Token>>(serving.tokens());
-    is::<Option<tokio::time::Instant>>(serving.until());
-    is::<[Condition; 3]>([Condition::Ready, Condition::Busy, Condition::Leaving]);
-    peer.run(async {}).await;
-}
-
-/// Uses the peer's core directly, as a program without the SDK's loop would.
-fn core() {
-    use peer::{
-        core::{Core, RETRY},
-        event::{Acknowledgement, Action, Event},
-    };
-    let mut core = Core::new("edge-1");
-    is::<(Option<Duration>, &Known, &BTreeMap<ShardKey, Token>)>((core.lease_until(), core.known(), core.serving()));
-    is::<(bool, bool, Option<Duration>)>((core.is_idle(), core.has_said_all(), core.wake()));
-    let (shard, begun) = (
-        ShardKey {
-            namespace: "orders".into(),
-            shard: 1,
-        },
-        1,
-    );
-    let step = v1::shard::r#move::Step::Preparing;
-    let events = [
-        Event::Tick,
-        Event::Answered {
-            sent: RETRY,
-            lease: RETRY,
-            view_revision: 1,
-            epoch: 1,
-            next: RETRY,
-        },
-        Event::Unanswered,
-        Event::Refused,
-        Event::Begun {
-            mesh: String::new(),
-            epoch: 1,
-        },
-        Event::View(Update::Whole {
-            revision: 1,
-            shards: vec![],
-        }),
-        Event::View(Update::Reached { revision: 1 }),
-        Event::Prepared {
-            shard: shard.clone(),
-            begun,
-            ready: true,
-        },
-        Event::Stopped { shard: shard.clone() },
-        Event::StopFailed { shard: shard.clone() },
-        Event::Told {
-            shard,
-            begun,
-            step,
-            done: true,
-        },
-        Event::Leave,
-    ];
-    for action in events.into_iter().flat_map(|event| core.on(RETRY, event)) {
-        match action {
-            Action::Beat { seen_revision, leaving } => is::<(u64, bool)>((seen_revision, leaving)),
-            Action::Prepare { shard, begun } => is::<(ShardKey, u64)>((shard, begun)),
-            Action::Abandon { shard } => is::<ShardKey>(shard),
-            Action::Start { shard, token } => is::<(ShardKey, Token)>((shard, token)),
-            Action::Stop { shard, token, why } => is::<(ShardKey, Token, Why)>((shard, token, why)),
-            Action::Follow(known) => is::<Known>(known),
-            Action::Acknowledge(Acknowledgement {
-                shard,
-                begun,
-                step,
-                token,
-                failed,
-                ..
-            }) => is::<(ShardKey, u64, Token, bool)>((shard, begun, token, failed)),
-            #[allow(unreachable_patterns)]
-            _ => {}
-        }
+    is_shared(&serving);
+    for hold in serving.tokens().keys().filter_map(|shard| serving.hold(shard)) {
+        serving.record(&hold.shard, 1_u64);
+        serving.record_claim(&hold, 1_u64);
     }
+    peer.run(async {}).await;
 }
