@@ -135,7 +135,9 @@ impl Options {
     }
 }
 
-/// A peer, and the layer for its server. Apply it outside all layers that change a request's path.
+/// A peer, and the layer for its server. Apply it outside all layers that change a request's path, or that may answer
+/// a request themselves, as those for CORS and authentication do. Other peers forward only to a server whose layer
+/// has answered their probe, `OPTIONS /`.
 ///
 /// A request with a key reaches the service with its [`Claim`](api_client::peer::Claim) as an extension.
 /// A read has a [`ReadClaim`](api_client::peer::ReadClaim) too, and on a reader it has only that.
@@ -317,7 +319,9 @@ where
     fn call(&mut self, request: Request<A>) -> Self::Future {
         let (shared, inner) = (Arc::clone(&self.shared), self.inner.clone());
         Box::pin(async move {
-            if shared.options.ready_path.as_deref() == Some(request.uri().path()) {
+            // The path of a peer's probe may be that of the readiness check.
+            let is_from_client = !request.headers().contains_key(crate::http::headers::HOP);
+            if is_from_client && shared.options.ready_path.as_deref() == Some(request.uri().path()) {
                 shared.placeable.get_or_init(|| shared.member.placeable()).await;
                 return Ok(readiness(shared.is_ready.load(Ordering::Relaxed), Some(&shared.relay)));
             }

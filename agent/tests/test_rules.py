@@ -7,8 +7,8 @@ from contextlib import closing
 from http.client import HTTPConnection
 
 import pytest
-from agents import HERE, HOST, Agent, Service, free_port, needs, request
-from devmesh import PATIENCE, PROGRAMS, wait_for
+from agents import HERE, HOST, Agent, Service, free_port, request
+from devmesh import PATIENCE, wait_for
 from meshkit import v1
 
 FORGED_ADDRESS = ("X-Forwarded-For", "203.0.113.7")
@@ -132,14 +132,11 @@ def test_client_that_imitates_a_peer_chooses_neither_its_address_nor_the_host(se
     assert sum(json.loads(line)["from_peer"] for line in service.lines("access.log")) == 1
 
 
-@needs("released")
-def test_released_agent_joins_a_namespace_with_rules_and_its_hops_are_served(
-    service: Service, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_hop_of_a_proxy_without_the_key_keeps_its_host_but_is_not_believed(service: Service) -> None:
     service.create(1)
-    declare(service, "--key", "path:2")
-    owner = start(service, "a")
+    owner = service.start("a")
     service.wait_for_owners(owner)
-    monkeypatch.setattr("agents.PROGRAMS", PROGRAMS / "released")
-    released = service.start("b")
-    assert request(released.port, "/echo/k").json()["headers"]["host"] == f"{HOST}:{released.port}"
+    hop = {"Mesh-Hop": "2", "Mesh-Namespace": f"{service.name};2", "Mesh-Peer": owner.name, "Mesh-Host": "shop.example"}
+    assert request(owner.port, "/echo/k").status == 200
+    seen = request(owner.port, "/echo/k", None, *hop.items(), FORGED_ADDRESS).json()["headers"]
+    assert (seen["host"], len(seen["x-forwarded-for"].split(", "))) == ("shop.example", 2)

@@ -13,7 +13,7 @@ from urllib.error import HTTPError
 from urllib.request import Request, urlopen
 
 import pytest
-from agents import HOST, Agent, Service, free_port, needs, request
+from agents import HOST, Agent, Service, free_port, request
 from calls import connect
 from devmesh import PATIENCE, PROGRAMS, DevMesh, run, wait_for
 from meshkit import v1
@@ -230,19 +230,3 @@ def test_readers_and_other_services_cannot_report(service: Service) -> None:
     assert request(proxy.port, "/").status == 400
     wait_for(lambda: "cannot report failed requests" in proxy.log.read_text())
     assert proxy.is_ready()
-
-
-@needs("released")
-def test_proxy_works_with_a_node_that_takes_no_reports(tmp_path: Path) -> None:
-    with ExitStack() as stack:
-        with pytest.MonkeyPatch.context() as patch:
-            patch.setattr("devmesh.PROGRAMS", PROGRAMS / "released")
-            service = Service(stack.enter_context(DevMesh(tmp_path)), tmp_path, stack)
-        service.create(1)
-        service.wait_for_owners(service.start("a"))
-        service.prefix = ["env", "MESH_LOG=debug"]
-        proxy = service.proxy("--key", "path:2")
-
-        assert request(proxy.port, "/").status == 400
-        wait_for(lambda: "cannot report failed requests" in proxy.log.read_text())
-        assert proxy.is_ready() and request(proxy.port, "/echo/k").status == 200

@@ -15,11 +15,15 @@ use http::{StatusCode, Version};
 use http_body::{Body, SizeHint};
 use tokio::time::{Instant, Sleep, sleep, sleep_until};
 
-use super::{Call, Failure, Outcome, Relay, hop::PROBE_EVERY};
+use super::{
+    Call, Failure, Outcome, Relay,
+    hop::{PROBE_EVERY, Peers},
+};
 use crate::{
     custody::{WorkKind, possible_stream_age_max},
     http::{
         BoxBody, BoxError, boxed,
+        client::SendError,
         reply::{self, Piece},
         websocket,
     },
@@ -96,9 +100,9 @@ impl Relay {
 
     async fn deliver(&self, call: &mut Call, record: &mut Record, key: &[u8], route: &Route) -> Outcome {
         let (endpoint, version, shape) = (endpoint_of(route), call.shape.version(), call.shape);
-        let form = self.peers.form_of(endpoint, version).await?;
+        self.peers.require_peer_at(endpoint, version).await?;
         let (mut head, body) = call.attempt()?;
-        self.peers.address(&mut head, call, route, form);
+        self.peers.address(&mut head, call, route);
         record.stage = shape.stage_at(Stage::Peer);
         // A former owner that lives may have passed the request on.
         let abandoned = async {
@@ -108,16 +112,21 @@ impl Relay {
                 false => self.peers.until_silent(endpoint, version).await,
             }
         };
-        let mut response = tokio::select! {
+        let response = tokio::select! {
             biased;
-            response = self.peers.client.send(endpoint, head, body) => response.map_err(|error| Failure::of(error, Cause::Unreachable))?,
+            response = self.peers.client.send(endpoint, head, body) => response,
             () = self.closing.cancelled(), if shape.is_stream => return Err(Failure::Broken(Cause::Cut.with(STOPPING))),
             () = abandoned => {
                 let detail = format!("peer {} lost the key before it responded", route.peer());
                 return Err(Failure::Broken(Cause::Unreachable.with(detail)));
             }
         };
-        self.peers.check(route.peer(), endpoint, &response)?;
+        if matches!(response, Err(SendError::NotSent(_))) {
+            self.peers.forget(endpoint);
+        }
+        let mut response = response.map_err(|error| Failure::of(error, Cause::Unreachable))?;
+        Peers::check(route.peer(), &response)?;
+
         let drain = self.settings.drain;
         if let Some(client) = call
             .upgrade()

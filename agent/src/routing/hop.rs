@@ -1,10 +1,13 @@
-//! The headers of a request between two peers, and the probe that tells which of them a peer reads.
+//! The headers of a request between two peers, and the probe that tells a peer from a stranger.
+//!
+//! The shard map names a dead owner until its lease has ended, and another program may have its address by then. So a
+//! client's request goes to an endpoint only after that has refused a probe in the way that only a peer does.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use api_client::{Route, peer::RequestEnd};
-use futures::future::{BoxFuture, FutureExt as _, Shared, ready};
-use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header::HOST, request::Parts};
+use futures::future::{BoxFuture, FutureExt as _, Shared};
+use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header::HOST, request::Parts};
 use parking_lot::Mutex;
 use tokio::{
     runtime::Handle,
@@ -18,7 +21,7 @@ use super::{
 };
 use crate::{
     http::{
-        client::{CONNECT_TIMEOUT, Client, SendError},
+        client::{CONNECT_TIMEOUT, Client},
         headers,
         replay::{Attempt, Upload},
         reply::{self, Body},
@@ -28,26 +31,20 @@ use crate::{
 
 const ONE: HeaderValue = HeaderValue::from_static("1");
 const TWO: HeaderValue = HeaderValue::from_static("2");
+const VERSION_SUFFIX: &str = ";2";
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 pub(super) const PROBE_EVERY: Duration = Duration::from_secs(1);
+/// The time for which requests rely on a peer's response to a probe, unless a connection fails first.
+const PEER_KNOWN_FOR: Duration = Duration::from_secs(3_600);
 /// The longest wait for the end of a body whose sender might be able to repeat it.
 const READ_AHEAD_MAX: Duration = Duration::from_millis(100);
 const DETAIL_CHARS_MAX: usize = 400;
 
-/// The form of a forwarded request.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum Form {
-    /// It has the client's host. This suits release 0.3.0, and a server without middleware.
-    First,
-    /// It has the peer's host, for a sidecar that routes by it. A peer of the first form refuses its namespace.
-    Second,
-}
-
 #[derive(Clone)]
 enum ProbeResult {
-    Reads(Form),
-    /// The peer takes no connection now. It may still finish its requests.
-    Closed(String),
+    Peer,
+    /// The endpoint takes no connection, or another program responds there. The peer may still finish its requests.
+    NoPeer(String),
     Silent,
 }
 
@@ -56,8 +53,8 @@ type Probe = (Instant, Shared<BoxFuture<'static, ProbeResult>>);
 /// The peers of one namespace.
 pub(super) struct Peers {
     pub client: Arc<Client>,
-    /// The namespace, as each form writes it.
-    namespace: [HeaderValue; 2],
+    /// The value of `Mesh-Namespace`: the namespace's name, and the version of the protocol.
+    namespace: HeaderValue,
     proofs: Arc<Proofs>,
     /// The latest probe of each endpoint.
     probes: Mutex<BTreeMap<String, Probe>>,
@@ -68,7 +65,7 @@ pub(super) struct Peers {
 /// A request that says that another peer has sent it.
 #[derive(Clone)]
 pub(super) struct Hop {
-    /// If false, the sender may be a client, or a peer of release 0.4.0 or earlier.
+    /// If false, the sender may be a client, or a proxy that has not got the forwarding key yet.
     pub is_proven: bool,
     /// The fence of the sender's route, if the body may be too long to be sent again.
     fence: Option<HeaderValue>,
@@ -89,31 +86,37 @@ impl Hop {
     }
 }
 
-impl Form {
-    fn of_refusal(headers: &HeaderMap) -> Self {
-        match headers.get(headers::HOP).is_some_and(|form| form == TWO) {
-            true => Self::Second,
-            false => Self::First,
-        }
-    }
-}
-
 impl ProbeResult {
-    fn into_form(self, endpoint: &str) -> Result<Form, String> {
-        match self {
-            Self::Reads(form) => Ok(form),
-            Self::Closed(why) => Err(why),
-            Self::Silent => Err(format!("the peer at {endpoint} does not respond")),
+    fn of_response<B>(endpoint: &str, response: &Response<B>) -> Self {
+        let (status, fields) = (response.status(), response.headers());
+        let is_refusal = status == StatusCode::MISDIRECTED_REQUEST
+            && fields.contains_key(headers::REFUSED)
+            && fields.get(headers::HOP).is_some_and(|version| version == TWO);
+        match status.as_u16() {
+            _ if is_refusal => Self::Peer,
+            // A sidecar has answered in the peer's place.
+            502..=504 => Self::NoPeer(format!("the peer at {endpoint} cannot be reached: {status}")),
+            _ => Self::NoPeer(format!(
+                "a program that is no peer responds at {endpoint}: it answers a probe with {status}"
+            )),
         }
     }
 
-    /// Returns the time for which requests rely on it. An upgrade causes no refusal that would correct it.
+    /// Returns the reason why no request may go to the endpoint.
+    fn into_failure(self, endpoint: &str) -> Option<String> {
+        match self {
+            Self::Peer => None,
+            Self::NoPeer(why) => Some(why),
+            Self::Silent => Some(format!("the peer at {endpoint} does not respond")),
+        }
+    }
+
+    /// Returns the time for which requests rely on it.
     fn lifetime(&self) -> Duration {
-        Duration::from_secs(match self {
-            Self::Reads(Form::Second) => 3_600,
-            Self::Reads(Form::First) => 60,
-            Self::Closed(_) | Self::Silent => 0,
-        })
+        match self {
+            Self::Peer => PEER_KNOWN_FOR,
+            Self::NoPeer(_) | Self::Silent => Duration::ZERO,
+        }
     }
 }
 
@@ -121,7 +124,7 @@ impl Peers {
     pub fn new(client: Arc<Client>, namespace: &str, proofs: Arc<Proofs>) -> Arc<Self> {
         Arc::new(Self {
             client,
-            namespace: [namespace, &format!("{namespace};2")].map(|name| name.parse().unwrap_or(ONE)),
+            namespace: format!("{namespace}{VERSION_SUFFIX}").parse().unwrap_or(ONE),
             proofs,
             probes: Mutex::default(),
             suspects: Mutex::default(),
@@ -129,21 +132,16 @@ impl Peers {
     }
 
     /// Turns a client's request into one for a peer.
-    pub fn address(&self, head: &mut Parts, call: &Call, to: &Route, form: Form) {
+    pub fn address(&self, head: &mut Parts, call: &Call, to: &Route) {
         let fields = &mut head.headers;
-        fields.insert(headers::HOP, if form == Form::First { ONE } else { TWO });
-        fields.insert(headers::NAMESPACE, self.namespace[form as usize].clone());
+        fields.insert(headers::HOP, TWO);
+        fields.insert(headers::NAMESPACE, self.namespace.clone());
         headers::set(fields, headers::PEER, to.peer());
-        // A receiver of the first form may be a server without middleware, which could show the proof to a client.
-        if form == Form::Second
-            && let Some(proof) = self.proofs.proof_for(to.peer())
-        {
+        if let Some(proof) = self.proofs.proof_for(to.peer()) {
             fields.insert(headers::PROOF, proof);
         }
-        // The client then sets the endpoint as the host.
-        if (form == Form::Second || call.shape.is_grpc)
-            && let Some(host) = fields.remove(HOST)
-        {
+        // The client then sets the endpoint as the host, by which a sidecar may route.
+        if let Some(host) = fields.remove(HOST) {
             fields.insert(headers::CLIENT_HOST, host);
         }
         if !to.is_reader() && !call.upload.is_short() {
@@ -169,8 +167,7 @@ impl Peers {
             return Err(Failure::Probe);
         }
         let is_meant = |own: &&Owner| {
-            peer.iter().all(|peer| peer == own.member.id())
-                && namespace.iter().all(|name| self.namespace.contains(name))
+            peer.iter().all(|peer| peer == own.member.id()) && namespace.iter().all(|name| self.is_own_namespace(name))
         };
         let Some(own) = own.filter(is_meant) else {
             let own = own.map_or("a proxy".to_owned(), |own| format!("peer {}", own.member.id()));
@@ -181,7 +178,8 @@ impl Peers {
         let is_proven = self
             .proofs
             .accepts(own.member.id(), head.headers.remove(headers::PROOF).as_ref());
-        // An older peer has no proof. But a client that can name this peer's endpoint as the host could name any other too.
+        // A proxy that has started without a quorum has no proof, and its requests still need their host.
+        // A client gains nothing: if it can name this peer's endpoint as the host, it can name any other too.
         if let Some(host) = namespace.and(peer).and(head.headers.remove(headers::CLIENT_HOST))
             && (is_proven || has_host(head, &own.endpoint))
         {
@@ -193,15 +191,16 @@ impl Peers {
         }))
     }
 
+    /// A sender of release 0.5.0 omits the version for a minute after a stranger at this address has answered its probe.
+    fn is_own_namespace(&self, name: &HeaderValue) -> bool {
+        let own = self.namespace.as_bytes();
+        name.as_bytes() == own || own.strip_suffix(VERSION_SUFFIX.as_bytes()) == Some(name.as_bytes())
+    }
+
     /// Fails if a peer's response says that its service has not seen the request.
-    pub fn check<B>(&self, peer: &str, endpoint: &str, response: &Response<B>) -> Result<(), Failure> {
+    pub fn check<B>(peer: &str, response: &Response<B>) -> Result<(), Failure> {
         match response.headers().get(headers::REFUSED) {
             Some(_) if response.status() == StatusCode::MISDIRECTED_REQUEST => {
-                let answer = ready(ProbeResult::Reads(Form::of_refusal(response.headers())))
-                    .boxed()
-                    .shared();
-                answer.clone().now_or_never();
-                self.probes.lock().insert(endpoint.to_owned(), (Instant::now(), answer));
                 let detail = match response.headers().get(headers::DETAIL) {
                     Some(text) => format!("{:.DETAIL_CHARS_MAX$}", String::from_utf8_lossy(text.as_bytes())),
                     None => format!("peer {peer} does not serve the key"),
@@ -214,12 +213,22 @@ impl Peers {
         }
     }
 
-    pub async fn form_of(&self, endpoint: &str, version: Version) -> Result<Form, Failure> {
-        let form = self
-            .probe(endpoint, version, ProbeResult::lifetime)
-            .await
-            .into_form(endpoint);
-        form.map_err(|why| Failure::Refused(Cause::Unreachable.with(why)))
+    /// Fails unless a peer is known to listen at the endpoint.
+    pub async fn require_peer_at(&self, endpoint: &str, version: Version) -> Result<(), Failure> {
+        let result = self.probe(endpoint, version, ProbeResult::lifetime).await;
+        match result.into_failure(endpoint) {
+            Some(why) => Err(Failure::Refused(Cause::Unreachable.with(why))),
+            None => Ok(()),
+        }
+    }
+
+    /// Makes the next request to an endpoint wait for a probe. A peer that has closed its port may leave it to a stranger.
+    pub fn forget(&self, endpoint: &str) {
+        let mut probes = self.probes.lock();
+        // Other requests share a probe that still runs.
+        if probes.get(endpoint).is_some_and(|(_, answer)| answer.peek().is_some()) {
+            probes.remove(endpoint);
+        }
     }
 
     /// Tells the mesh if a peer that has left a request unanswered cannot be reached. No request waits for this probe.
@@ -248,7 +257,10 @@ impl Peers {
         runtime.spawn(async move {
             let pause = sleep(PROBE_EVERY);
             let result = ask(Arc::clone(&this.client), endpoint.clone(), version).await;
-            let failure = result.into_form(&endpoint).err();
+            if matches!(result, ProbeResult::NoPeer(_)) {
+                this.forget(&endpoint);
+            }
+            let failure = result.into_failure(&endpoint);
             if let Some((serving, why)) = reporter.serving().zip(failure.as_ref()) {
                 serving.report_unreachable(&peer, why);
             }
@@ -315,22 +327,15 @@ fn set_host(head: &mut Parts, host: HeaderValue) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Sends a request that every release refuses, because no namespace has that name.
+/// Sends a request that every peer refuses, because no namespace has that name.
 async fn ask(client: Arc<Client>, endpoint: String, version: Version) -> ProbeResult {
     let (began, (mut head, body)) = (Instant::now(), Request::new(Attempt::default()).into_parts());
     (head.method, head.version) = (Method::OPTIONS, version);
     head.headers.insert(headers::HOP, ONE);
     head.headers.insert(headers::NAMESPACE, HeaderValue::from_static("?"));
     match timeout(PROBE_TIMEOUT, client.send(&endpoint, head, body)).await {
-        // A sidecar has answered in the peer's place.
-        Ok(Ok(response)) if (502..=504).contains(&response.status().as_u16()) => ProbeResult::Closed(format!(
-            "the peer at {endpoint} cannot be reached: {}",
-            response.status()
-        )),
-        Ok(Ok(response)) => ProbeResult::Reads(Form::of_refusal(response.headers())),
-        // Some gRPC servers reset all other requests.
-        Ok(Err(SendError::Reset(_))) => ProbeResult::Reads(Form::First),
-        Ok(Err(error)) if began.elapsed() < CONNECT_TIMEOUT => ProbeResult::Closed(error.why()),
+        Ok(Ok(response)) => ProbeResult::of_response(&endpoint, &response),
+        Ok(Err(error)) if began.elapsed() < CONNECT_TIMEOUT => ProbeResult::NoPeer(error.why()),
         Ok(Err(_)) | Err(_) => ProbeResult::Silent,
     }
 }

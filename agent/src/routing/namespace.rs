@@ -19,7 +19,7 @@ use proto::v1::{
     namespace::{HandOff, Ownership},
     watch_message::Message,
 };
-use statemachine_rules::requests::Rules;
+use statemachine_rules::{backoff::Backoff, requests::Rules};
 use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -31,6 +31,10 @@ use super::{
 /// The rules seldom change, so their watch needs few signs of life.
 const PROGRESS_EVERY: Duration = Duration::from_secs(10);
 const REOPEN_AFTER: Duration = Duration::from_secs(5);
+/// The pauses of a proxy that has started without the forwarding key.
+const KEY_BACKOFF: Backoff = Backoff::from_secs(1, 30);
+/// The key changes only if the namespace is created again, or if the mesh loses the history in which it was made.
+const REFRESH_KEY_EVERY: Duration = Duration::from_secs(300);
 
 #[derive(Clone)]
 pub(crate) struct Namespace {
@@ -99,11 +103,12 @@ impl Namespace {
         })?;
         let rules = Arc::new(rules);
         let proofs = Arc::new(Proofs::default());
-        // Without the key, a peer would believe every client. A proxy only lacks its proof until the next attempt.
-        if let Err(error) = proofs.fetch_key(&self.client, &self.name).await
-            && role == Role::Peer
-        {
-            return Err(error);
+        if let Err(error) = proofs.fetch_key(&self.client, &self.name).await {
+            // A peer without the key would take every other peer for a client. A proxy must start without a quorum too.
+            if role == Role::Peer {
+                return Err(error);
+            }
+            tracing::warn!(%error, "owners will see this proxy as the client until it has the forwarding key");
         }
 
         let task = self.clone().keep_current(Arc::clone(&rules), Arc::clone(&proofs));
@@ -128,10 +133,13 @@ impl Namespace {
             }
         };
         let follow_key = async {
+            let mut pause = KEY_BACKOFF.first;
             loop {
-                sleep(proofs.time_to_next_fetch()).await;
-                // The last key stays in use.
-                proofs.fetch_key(&self.current_client(), &self.name).await.ok();
+                sleep(if proofs.has_key() { REFRESH_KEY_EVERY } else { pause }).await;
+                if let Err(error) = proofs.fetch_key(&self.current_client(), &self.name).await {
+                    tracing::debug!(%error, "cannot get the forwarding key");
+                    pause = KEY_BACKOFF.after(pause);
+                }
             }
         };
         tokio::join!(follow_rules, follow_key);

@@ -3,7 +3,7 @@
 //! All agents and proxies of a namespace get one key from the mesh. A proof is the HMAC of its receiver's id, so a process
 //! that gets a request by mistake learns nothing that another peer would accept.
 
-use std::{collections::BTreeMap, fmt::Write as _, time::Duration};
+use std::{collections::BTreeMap, fmt::Write as _};
 
 use api_client::{Client, Result};
 use aws_lc_rs::{constant_time::verify_slices_are_equal, hmac};
@@ -11,10 +11,6 @@ use http::HeaderValue;
 use parking_lot::Mutex;
 use proto::v1::GetForwardingKeyRequest;
 
-/// The pause while the mesh has no key to give, which ends with its upgrade.
-const ASK_EVERY: Duration = Duration::from_secs(30);
-/// The key changes only if the namespace is created again, or if the mesh loses the history in which it was made.
-const REFRESH_EVERY: Duration = Duration::from_secs(300);
 const KEPT_MAX: usize = 16_384;
 
 #[derive(Default)]
@@ -46,14 +42,12 @@ impl Signer {
 }
 
 impl Proofs {
-    /// Asks the mesh for the key. A mesh that is too old to have one is no error.
+    /// Asks the mesh for the key. After an error, the last key stays in use.
     pub async fn fetch_key(&self, client: &Client, namespace: &str) -> Result<()> {
         let request = GetForwardingKeyRequest { id: namespace.into() };
-        match client.get_forwarding_key(request).await {
-            Ok(response) => self.set_key(&response.message.key),
-            Err(error) if matches!(error.code(), "unimplemented" | "not_found" | "feature_level_too_low") => {}
-            Err(error) => return Err(error),
-        }
+        let response = client.get_forwarding_key(request).await;
+        let context = format!("; forwarding requests needs the key of {namespace}");
+        self.set_key(&response.map_err(|error| error.with_detail(&context))?.message.key);
         Ok(())
     }
 
@@ -64,12 +58,8 @@ impl Proofs {
         });
     }
 
-    pub fn time_to_next_fetch(&self) -> Duration {
-        if self.0.lock().is_some() {
-            REFRESH_EVERY
-        } else {
-            ASK_EVERY
-        }
+    pub fn has_key(&self) -> bool {
+        self.0.lock().is_some()
     }
 
     /// Returns the proof for a request to a peer; `None` without a key.
@@ -77,10 +67,10 @@ impl Proofs {
         self.0.lock().as_mut()?.proof_for(peer).cloned()
     }
 
-    /// Returns true if a request to this peer comes from another one. Without a key, no peer can prove that, so all are believed.
+    /// Returns true if a request to this peer comes from another one. Without a key, no request is believed.
     pub fn accepts(&self, own_id: &str, given: Option<&HeaderValue>) -> bool {
         let mut signer = self.0.lock();
-        let Some(signer) = signer.as_mut() else { return true };
+        let Some(signer) = signer.as_mut() else { return false };
         let pair = signer.proof_for(own_id).zip(given);
         pair.is_some_and(|(expected, given)| verify_slices_are_equal(expected.as_bytes(), given.as_bytes()).is_ok())
     }
@@ -93,7 +83,8 @@ mod tests {
     #[test]
     fn proof_is_the_hmac_of_its_receiver_and_fits_no_other() {
         let proofs = Proofs::default();
-        assert!(proofs.accepts("a", None));
+        assert!(!proofs.accepts("a", None));
+        assert!(!proofs.accepts("a", Some(&HeaderValue::from_static(""))));
 
         // Test case 2 of RFC 4231.
         proofs.set_key(b"Jefe");

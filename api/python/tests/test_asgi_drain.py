@@ -31,7 +31,7 @@ def wire(monkeypatch: pytest.MonkeyPatch) -> Iterator[FakeWire]:
     fake = FakeWire()
     client = AsyncMock()
     client.get_namespace.return_value = v1.Namespace()
-    client.get_forwarding_key.return_value = v1.ForwardingKey()
+    client.get_forwarding_key.return_value = v1.ForwardingKey(key=bytes(32))
     monkeypatch.setattr("meshkit.asgi._namespace.Namespace.following", lambda *_: nullcontext())
     follower = SimpleNamespace(map=None, wait_for_change=lambda *_: sleep(0.05), client=client)
     router = SimpleNamespace(_follower=follower, stuck=None, owner=lambda _: SimpleNamespace(peer="a", shard=8))

@@ -13,7 +13,7 @@ from aiohttp import ClientSession, web
 from devmesh import wait_for
 from test_asgi_limits import scope_of, service, stall, started, wrap
 
-from meshkit import Token, aio
+from meshkit import MeshError, Token, aio
 from meshkit.asgi import Middleware
 from meshkit.asgi._request import Message
 
@@ -21,9 +21,11 @@ __all__ = ["service"]
 
 Handler = Callable[[web.BaseRequest], Awaitable[web.StreamResponse]]
 
+REFUSED = {"Mesh-Refused": "not_owner"}
 
-def refusal(version: int = 2) -> web.Response:
-    return web.Response(status=421, headers={"Mesh-Refused": "not_owner"} | ({"Mesh-Hop": "2"} if version == 2 else {}))
+
+def refusal() -> web.Response:
+    return web.Response(status=421, headers=REFUSED | {"Mesh-Hop": "2"})
 
 
 @asynccontextmanager
@@ -63,29 +65,96 @@ async def post(app: Middleware, *chunks: bytes, pause: float = 0) -> tuple[int, 
     return sent[0]["status"], b"".join(message["body"] for message in sent[1:])
 
 
-def test_hop_names_its_peer_for_a_sidecar_until_a_rollback_refuses_that(service: str) -> None:
-    probes, version = [], 2
+def test_hop_names_its_peer_for_a_sidecar_and_a_refused_body_is_repeated_if_it_was_kept(service: str) -> None:
+    probes, refusals_left = [], 0
 
     async def owner(request: web.BaseRequest) -> web.Response:
+        nonlocal refusals_left
         body, endpoint = await request.read(), "{}:{}".format(*request.get_extra_info("sockname"))
         if request.method == "OPTIONS":
             probes.append(request.host == endpoint)
-        if request.headers["Mesh-Namespace"] not in [service, f"{service};2"][:version]:
-            return refusal(version)
         # Such a sidecar would give any other host to a peer of its own choice.
-        if version == 2 and request.host != endpoint:
+        if request.headers["Mesh-Namespace"] != f"{service};2" or request.host != endpoint:
             return refusal()
-        return web.Response(text=f"{request.headers['Mesh-Host' if version == 2 else 'Host']} {len(body)}")
+        if refusals_left:
+            refusals_left -= 1
+            return refusal()
+        return web.Response(text=f"{request.headers['Mesh-Host']} {len(body)}")
 
     async def main() -> None:
-        nonlocal version
+        nonlocal refusals_left
         async with sender(service, owner) as app:
             replies = await asyncio.gather(*(post(app, bytes(200_000)) for _ in range(20)))
             assert set(replies) == {(200, b"shop.example 200000")} and probes == [True]
-            version = 1
+            refusals_left = 1
             assert await post(app, b"a", bytes(65_535)) == (200, b"shop.example 65536")
-            version = 0
+            refusals_left = 1
             assert (await post(app, b"a", bytes(65_536)))[0] == 503
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize(
+    ("status", "headers"), [(200, {}), (404, {}), (421, REFUSED), (200, REFUSED | {"Mesh-Hop": "2"})], ids=str
+)
+def test_stranger_at_the_owners_address_gets_only_probes(service: str, status: int, headers: dict[str, str]) -> None:
+    methods, is_peer = set(), False
+
+    async def listener(request: web.BaseRequest) -> web.Response:
+        await request.read()
+        if is_peer:
+            return refusal() if request.method == "OPTIONS" else web.Response(text="served")
+        methods.add(request.method)
+        return web.Response(status=status, headers=headers)
+
+    async def main() -> None:
+        nonlocal is_peer
+        async with sender(service, listener, hold=0.3) as app:
+            answer, text = await post(app, b"secret")
+            assert methods == {"OPTIONS"}
+            assert answer == 503 and b"a program that is no peer responds at" in text
+
+            is_peer = True
+            assert await post(app, b"secret") == (200, b"served")
+
+    asyncio.run(main())
+
+
+def test_address_is_probed_again_after_a_connection_to_it_has_failed(service: str) -> None:
+    methods, role = set(), "peer"
+
+    async def listener(request: web.BaseRequest) -> web.Response:
+        await request.read()
+        if role == "stranger":
+            methods.add(request.method)
+        elif request.method == "OPTIONS":
+            return refusal()
+        elif role == "dying peer":
+            assert request.transport
+            request.transport.abort()
+        return web.Response()
+
+    async def main() -> None:
+        nonlocal role
+        async with sender(service, listener, hold=0.3) as app:
+            for role, status in [("peer", 200), ("dying peer", 502), ("stranger", 503)]:
+                assert (await post(app, b"secret"))[0] == status, role
+            assert methods == {"OPTIONS"}
+
+    asyncio.run(main())
+
+
+@pytest.mark.parametrize("code", ["deadline_exceeded", "feature_level_too_low"])
+def test_worker_without_the_forwarding_key_does_not_start(
+    service: str, monkeypatch: pytest.MonkeyPatch, code: str
+) -> None:
+    monkeypatch.setattr(aio.Client, "get_forwarding_key", AsyncMock(side_effect=MeshError(code, "scripted")))
+
+    async def main() -> None:
+        async with started(wrap(service)) as response, aio.Client() as admin:
+            assert response["type"] == "lifespan.startup.failed"
+            assert f"{code}: scripted; forwarding requests needs the key of {service}" in response["message"]
+            assert [peer async for peer in admin.iter_peers() if peer.service == service] == []
 
     asyncio.run(main())
 

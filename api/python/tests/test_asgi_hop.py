@@ -1,4 +1,4 @@
-"""The hop of `meshkit.asgi` between real servers: beside agents, proxies and the last release, and with difficult clients."""
+"""The hop of `meshkit.asgi` between real servers: beside agents and proxies, and with difficult clients."""
 
 import hmac
 import os
@@ -16,7 +16,7 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from devmesh import PATIENCE, PROGRAMS, ROOT, DevMesh, run, wait_for
+from devmesh import PATIENCE, PROGRAMS, DevMesh, wait_for
 from test_asgi import (
     HOP,
     UVICORN,
@@ -94,8 +94,6 @@ def test_client_cannot_choose_its_address(pair: Pair) -> None:
         seen = upload(address, b"", forged | headers, "127.0.0.2")
         assert (seen["url"], seen["client"][0]) == ("http://shop.example/digest/a", "127.0.0.2")
     assert call(pair.owner, "GET /digest/a", *(forged | hop).items()).status == 421
-    through_gateway = forged | hop | {"X-Forwarded-For": "192.0.2.7, 192.0.2.8"}
-    assert upload(port, b"", through_gateway)["client"][0] == "127.0.0.1"
 
 
 def test_hop_without_a_valid_proof_is_served_but_gains_nothing(pair: Pair) -> None:
@@ -104,10 +102,10 @@ def test_hop_without_a_valid_proof_is_served_but_gains_nothing(pair: Pair) -> No
     forged = {"Mesh-Client": "https 192.0.2.7 1", "X-Forwarded-For": "192.0.2.7", "Mesh-Host": "inner.example"}
     proven = forged | hop_to(pair.service, owner, Token(0, 0))
     unproven = {name: value for name, value in proven.items() if name != "Mesh-Proof"}
-    first_form = forged | {"Mesh-Hop": "1", "Mesh-Proof": proven["Mesh-Proof"]}
+    unversioned = forged | {"Mesh-Hop": "1", "Mesh-Proof": proven["Mesh-Proof"]}
     wrong = [proven | {"Mesh-Proof": proof} for proof in ("", "\xe9", proof_for(pair.service, other))]
 
-    for address, headers in [(pair.owner, first_form), *((port, one) for one in (first_form, unproven, *wrong))]:
+    for address, headers in [(pair.owner, unversioned), *((port, one) for one in (unversioned, unproven, *wrong))]:
         seen = upload(address, b"", headers, "127.0.0.2")
         assert (seen["url"], seen["client"][0]) == ("http://shop.example/digest/a", "127.0.0.2")
         assert headers_seen(address, headers)["x-forwarded-for"] == "127.0.0.2"
@@ -117,18 +115,20 @@ def test_hop_without_a_valid_proof_is_served_but_gains_nothing(pair: Pair) -> No
     seen = upload(pair.service.peers()[other], LARGE, passed_on, "127.0.0.2")
     assert (seen["url"], seen["client"][0]) == ("http://shop.example/digest/a", "127.0.0.2")
 
-    # A peer of release 0.4.0 sends this.
+    # A proxy sends this until it has the key.
     assert headers_seen(port, unproven | {"Host": port})["host"] == "inner.example"
     believed = headers_seen(port, proven)
     assert (believed["host"], believed["x-forwarded-for"]) == ("inner.example", "192.0.2.7")
     assert "mesh-proof" not in believed
 
 
-@pytest.mark.parametrize(("key", "is_believed"), [(None, True), (bytes(32), False)])
-def test_backlog_without_a_proof_counts_only_if_the_mesh_has_no_key(key: bytes | None, is_believed: bool) -> None:
-    request = Request(scope_of("/a", "mesh-hop: 1", "mesh-backlog: 1"), stall)
-    HopEnd("orders", "a", "127.0.0.1:1", key).accept(request, is_at_peer_port=True)
-    assert request.is_backlog == is_believed
+@pytest.mark.parametrize("key", [bytes(32), b"another"])
+def test_backlog_counts_only_with_a_valid_proof(key: bytes) -> None:
+    proof = hmac.digest(key, b"a", "sha256").hex()
+    hop = ("mesh-hop: 2", "mesh-namespace: orders;2", "mesh-peer: a", f"mesh-proof: {proof}")
+    request = Request(scope_of("/a", *hop, "mesh-backlog: 1"), stall)
+    HopEnd("orders", "a", "127.0.0.1:1", bytes(32)).accept(request, is_at_peer_port=True)
+    assert request.is_backlog == (key == bytes(32))
 
 
 def test_chunked_get_keeps_its_body(pair: Pair) -> None:
@@ -253,32 +253,3 @@ def test_workers_agents_and_proxies_believe_each_others_proofs(
         # A receiver that does not believe the sender would append 127.0.0.1.
         for entry in (proxy, worker if endpoint == agent else agent):
             assert headers_seen(entry, {})["x-forwarded-for"] == "127.0.0.2", (entry, peer)
-
-
-@pytest.mark.skipif("released" in os.environ.get("MESHKIT_MISSING", "").split(","), reason="needs released")
-# A worker of 0.3.0 is the only real peer left that reads just the first form of a forwarded request.
-@pytest.mark.parametrize("version", ["0.3.0", "0.4.0"])
-def test_workers_and_agents_of_both_releases_reach_each_other(
-    shared: DevMesh, tmp_path: Path, stack: ExitStack, version: str
-) -> None:
-    service, released = Service(shared, tmp_path, stack, 1), tmp_path / "released"
-    released.mkdir()
-    run("tar", "-xzf", ROOT / f"tests/released/{version}/python.tar.gz", "-C", released)
-    servers, entries = [service.start(UVICORN), service.start(UVICORN, PYTHONPATH=str(released))], []
-    for programs in (PROGRAMS, PROGRAMS / "released"):
-        upstream = free_address()
-        flags = ["--service", service.name, "--upstream", upstream, "--cache", "none"]
-        command = [sys.executable, "-m", "uvicorn", "--port", upstream.split(":")[1], "asgi_app:api"]
-        entries.append(start_mesh(service, programs, "agent", *flags, "--", *command))
-    entries += [server.address() for server in servers]
-    wait_for(lambda: len(service.peers()) == 4)
-    pids = set()
-    for peer in service.peers():
-        if wait_for(lambda: service.shards()[0].owner) != peer:
-            service.admin.move_shard(v1.MoveShardRequest(namespace=service.name, shard=0, to=peer))
-        wait_for(lambda: service.shards()[0].owner == peer)  # noqa: B023 - used at once
-        replies = [upload(entry, body, {}) for body in (b"small", LARGE) for entry in entries]
-        ((url, pid),) = {(seen["url"], seen["pid"]) for seen in replies}
-        assert url == "http://shop.example/digest/a"
-        pids.add(pid)
-    assert len(pids) == 4

@@ -1,4 +1,8 @@
-"""Connections to other peers, and the probes that tell their hop version and whether they are frozen."""
+"""Connections to other peers, and the probes that tell a peer from a stranger and from a frozen peer.
+
+The shard map names a dead owner until its lease has ended, and another program may have its address by then.
+So a client's request goes to an endpoint only after that has refused a probe in the way that only a peer does.
+"""
 
 import asyncio
 import enum
@@ -18,8 +22,8 @@ from meshkit.asgi._hop import PROBE
 PROBE_S = 2
 _CONNECT_S = 1
 _WATCH_S = 1
-# A refusal reveals a rollback, but only a probe reveals an upgrade.
-_VERSION_AGE_MAX_S = {1: 60, 2: 3600}
+# The time for which requests rely on a peer's response to a probe, unless a connection fails first.
+_PEER_KNOWN_S = 3600
 # Shorter than the owner's limit, so that the owner never closes a connection under a new request.
 _KEEP_ALIVE_S = 2
 _TCP_KEEP_ALIVE = {"TCP_KEEPIDLE": 30, "TCP_KEEPINTVL": 10, "TCP_KEEPCNT": 3}
@@ -29,7 +33,8 @@ _READ_BUFFER_BYTES = 32 << 10
 
 
 class _ProbeResult(enum.Enum):
-    RESPONSE = enum.auto()
+    PEER = enum.auto()
+    STRANGER = enum.auto()
     NO_CONNECTION = enum.auto()
     """The peer may have closed its port, and still finish its responses."""
     SILENCE = enum.auto()
@@ -53,8 +58,8 @@ class Endpoints:
             read_bufsize=_READ_BUFFER_BYTES,
             middlewares=[_send_once],
         )
-        # Each endpoint's version and its expiry, the oldest entry first.
-        self._versions: dict[str, tuple[int, float]] = {}
+        # The time until which each endpoint counts as a peer's, the oldest entry first.
+        self._known_until: dict[str, float] = {}
         self._probes: dict[str, asyncio.Task[_ProbeResult]] = {}
         self._hops: dict[str, set[OpenHop]] = {}
         self._watches: dict[str, asyncio.Task[None]] = {}
@@ -63,19 +68,28 @@ class Endpoints:
         await cancel(*self._watches.values(), *self._probes.values())
         await self.session.close()
 
-    async def version(self, endpoint: str) -> int | None:
-        """Returns None if the endpoint cannot be reached."""
-        is_known = endpoint in self._versions and monotonic() < self._versions[endpoint][1]
-        if is_known or await self._probe(endpoint) is _ProbeResult.RESPONSE:
-            return self._versions[endpoint][0]
-        return None
+    async def explain_missing_peer(self, endpoint: str) -> str | None:
+        """Returns the reason why no request may go to the endpoint, or None if a peer is known to listen there."""
+        if monotonic() < self._known_until.get(endpoint, 0):
+            return None
+        match await self._probe(endpoint):
+            case _ProbeResult.PEER:
+                return None
+            case _ProbeResult.STRANGER:
+                return f"a program that is no peer responds at {endpoint}"
+            case _ProbeResult.NO_CONNECTION | _ProbeResult.SILENCE:
+                return f"cannot connect to {endpoint}"
 
-    def note_refusal(self, endpoint: str, response: aiohttp.ClientResponse) -> None:
-        now, version = monotonic(), 2 if response.headers.get("Mesh-Hop") == "2" else 1
-        self._versions.pop(endpoint, None)
-        self._versions[endpoint] = version, now + _VERSION_AGE_MAX_S[version]
-        while self._versions[oldest := next(iter(self._versions))][1] < now:
-            del self._versions[oldest]
+    def forget(self, endpoint: str) -> None:
+        """Makes the next request wait for a probe. A peer that has closed its port may leave it to a stranger."""
+        self._known_until.pop(endpoint, None)
+
+    def _remember(self, endpoint: str) -> None:
+        now = monotonic()
+        self.forget(endpoint)
+        self._known_until[endpoint] = now + _PEER_KNOWN_S
+        while self._known_until[oldest := next(iter(self._known_until))] < now:
+            del self._known_until[oldest]
 
     @contextmanager
     def watching(self, endpoint: str, hop: OpenHop) -> Iterator[None]:
@@ -110,8 +124,12 @@ class Endpoints:
                 # A sidecar returns these if it cannot reach the peer.
                 if response.status in (502, 503, 504):
                     return _ProbeResult.NO_CONNECTION
-                self.note_refusal(endpoint, response)
-                return _ProbeResult.RESPONSE
+                is_refusal = response.status == 421 and "Mesh-Refused" in response.headers
+                if not is_refusal or response.headers.get("Mesh-Hop") != "2":
+                    self.forget(endpoint)
+                    return _ProbeResult.STRANGER
+                self._remember(endpoint)
+                return _ProbeResult.PEER
         except (aiohttp.ClientError, OSError, ValueError) as error:
             is_gone = isinstance(error, OSError) and error.errno in (errno.EHOSTUNREACH, errno.ENETUNREACH)
             return _ProbeResult.SILENCE if is_gone or isinstance(error, TimeoutError) else _ProbeResult.NO_CONNECTION

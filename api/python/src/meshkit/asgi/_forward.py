@@ -40,12 +40,13 @@ class Forwarder:
         body = await self._small_body()
         try:
             for endpoint in to.endpoints:
-                self._connection_failure = f"cannot connect to {endpoint}"
-                if version := await self._endpoints.version(endpoint):
-                    headers = self._sender.headers(self._request, to, version)
-                    async with self._supervising(endpoint, has_key_left):
-                        if await self._exchange(to.peer, endpoint, headers, body, send):
-                            return None
+                if failure := await self._endpoints.explain_missing_peer(endpoint):
+                    self._connection_failure = failure
+                    continue
+                headers = self._sender.headers(self._request, to)
+                async with self._supervising(endpoint, has_key_left):
+                    if await self._exchange(to.peer, endpoint, headers, body, send):
+                        return None
         except (aiohttp.ClientError, OSError, ValueError) as error:
             if self._has_client_left:
                 return None
@@ -134,7 +135,12 @@ class Forwarder:
                 allow_redirects=False,
             )
         except (aiohttp.ClientConnectorError, aiohttp.ConnectionTimeoutError):
+            self._endpoints.forget(endpoint)
+            self._connection_failure = f"cannot connect to {endpoint}"
             return False
+        except aiohttp.ClientError:
+            self._endpoints.forget(endpoint)
+            raise
         async with response:
             relayed = _relayed_headers(response)
             is_refusal = response.status == 421 and NOT_OWNER in relayed
@@ -150,7 +156,6 @@ class Forwarder:
             if not is_refusal:
                 await self._relay(response, relayed, send)
                 return True
-            self._endpoints.note_refusal(endpoint, response)
         if self._request.body.kept is None:
             raise HttpError(503, "cannot repeat the request: a peer refused it after reading its body", RETRY_AFTER)
         return False

@@ -1,4 +1,4 @@
-"""The headers of a request between two peers. docs/reference/agent-rules.md describes both versions of this hop."""
+"""The headers of a request between two peers. docs/reference/agent-rules.md describes this hop."""
 
 import hmac
 import re
@@ -9,7 +9,7 @@ from meshkit._router import Owner, Reader
 from meshkit.asgi._request import NOT_OWNER, Header, HttpError, Request
 
 PROBE = {"Mesh-Hop": "1", "Mesh-Namespace": "?"}
-"""Peers of every version refuse a request with these headers."""
+"""Every peer refuses a request with these headers."""
 WRONG_PROCESS = "unreachable"
 """The `Mesh-Cause` of a process that is not the intended peer."""
 
@@ -37,20 +37,20 @@ class HopEnd:
     namespace: str
     peer: str
     endpoint: str
-    key: bytes | None = field(repr=False)
-    """The namespace's forwarding key. Without it, this peer cannot tell another peer from a client."""
+    key: bytes = field(repr=False)
+    """The namespace's forwarding key, by which this peer tells another peer from a client."""
 
-    def headers(self, request: Request, to: Owner | Reader, version: int) -> list[tuple[str, str]]:
+    def headers(self, request: Request, to: Owner | Reader) -> list[tuple[str, str]]:
         # Without a `Host`, the HTTP client names the endpoint, by which a sidecar may route.
-        renamed = {b"host": b"Mesh-Host"} if version == 2 else {}
+        renamed = {b"host": b"Mesh-Host"}
         try:
             headers = [
                 (renamed.get(name, name).decode(), value.decode()) for name, value in end_to_end(request.headers)
             ]
         except UnicodeDecodeError:
             raise HttpError(400, "cannot forward the request: a header is not UTF-8") from None
-        namespace = f"{self.namespace};2" if version == 2 else self.namespace
-        headers += [("Mesh-Hop", str(version)), ("Mesh-Namespace", namespace), ("Mesh-Peer", to.peer)]
+        headers += [("Mesh-Hop", "2"), ("Mesh-Namespace", f"{self.namespace};2"), ("Mesh-Peer", to.peer)]
+        headers.append(("Mesh-Proof", _proof(self.key, to.peer)))
         if request.is_nested:
             headers.append(("Mesh-Nested", "1"))
         if request.is_backlog:
@@ -58,40 +58,38 @@ class HopEnd:
         client = request.scope.get("client") or ()
         if client and not request.is_forwarded:
             headers.append(("X-Forwarded-For", client[0]))
-        if version == 2:
-            fields = (request.scope.get("scheme", "http"), *client)
-            headers.append(("Mesh-Client", " ".join(map(str, fields))))
-            if self.key:
-                headers.append(("Mesh-Proof", _proof(self.key, to.peer)))
-            if isinstance(to, Owner) and not request.body.is_small:
-                headers.append(("Mesh-Route", to.token.fence()))
+        fields = (request.scope.get("scheme", "http"), *client)
+        headers.append(("Mesh-Client", " ".join(map(str, fields))))
+        if isinstance(to, Owner) and not request.body.is_small:
+            headers.append(("Mesh-Route", to.token.fence()))
         return headers
 
     def accept(self, request: Request, is_at_peer_port: bool) -> None:
         """Restores the request that the sender got, or refuses one that is meant for another peer.
 
-        A sender without a proof may be a peer of release 0.4.0. It is answered as a peer, but believed only as a client.
+        A sender without a proof may be a proxy that has not got the key yet.
+        It is answered as a peer, but believed only as a client.
         """
         namespace, peer = request.mesh.get(b"mesh-namespace"), request.mesh.get(b"mesh-peer")
-        is_first_form = namespace in (None, self.namespace) and peer in (None, self.peer)
-        is_second_form = is_at_peer_port and (namespace, peer) == (f"{self.namespace};2", self.peer)
-        if not is_first_form and not is_second_form:
+        is_hop = is_at_peer_port and (namespace, peer) == (f"{self.namespace};2", self.peer)
+        # A sender of release 0.5.0 omits the version for a minute after a stranger at this address has answered its probe.
+        is_unversioned = namespace in (None, self.namespace) and peer in (None, self.peer)
+        if not is_hop and not is_unversioned:
             raise refusal("it is meant for another peer", WRONG_PROCESS)
 
-        is_believed = self.key is None or (is_second_form and _has_proof(request, self.key, self.peer))
-        if is_believed:
+        if is_hop:
+            request.sender_fence = request.mesh.get(b"mesh-route", "")
+        if is_hop and _has_proof(request, self.key, self.peer):
             request.is_backlog = b"mesh-backlog" in request.mesh
-        elif client := request.scope.get("client"):
-            request.headers.append((b"x-forwarded-for", client[0].encode()))
-        if is_first_form:
+            _restore_host(request)
+            _restore_client(request)
             return
 
-        request.sender_fence = request.mesh.get(b"mesh-route", "")
+        if client := request.scope.get("client"):
+            request.headers.append((b"x-forwarded-for", client[0].encode()))
         # A client that can send this peer's endpoint as its `Host` could also send any other.
-        if is_believed or self._is_addressed_by(request):
+        if is_hop and self._is_addressed_by(request):
             _restore_host(request)
-        if is_believed:
-            _restore_client(request)
 
     def _is_addressed_by(self, request: Request) -> bool:
         hosts = [host.lower().removesuffix(b":80") for host in request.values(b"host")]
@@ -116,9 +114,6 @@ def _restore_host(request: Request) -> None:
 def _restore_client(request: Request) -> None:
     if client := _CLIENT.fullmatch(request.mesh.get(b"mesh-client", "")):
         scheme, address, port = client.groups()
-        # A peer without a key believes a client's own headers that a gateway has passed. That appends the true address.
-        last = b",".join(request.values(b"x-forwarded-for")).rpartition(b",")[2].strip()
-        if address is None:
-            request.scope.update(scheme=scheme)
-        elif address.encode() == last:
-            request.scope.update(scheme=scheme, client=(address, int(port)))
+        request.scope["scheme"] = scheme
+        if address is not None:
+            request.scope["client"] = (address, int(port))

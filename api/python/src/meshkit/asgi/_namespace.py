@@ -34,24 +34,26 @@ class Rules:
 
 
 class Namespace:
-    def __init__(self, client: AsyncClient, id: str, own: RuleLists, record: v1.Namespace) -> None:
+    def __init__(self, client: AsyncClient, id: str, own: RuleLists, record: v1.Namespace, key: bytes) -> None:
         has_one_shard = record.shards == 1 and not record.HasField("elastic")
         self.id = id
         self.rules = Rules(rules_at_start(id, RuleLists.declared_by(record), own, has_one_shard), id)
-        self.forwarding_key: bytes | None = None
-        """None while the mesh gives out none, as before its upgrade is finalized."""
+        self.forwarding_key = key
         self._client = client
         self._own = own
-        self._is_key_current = False
+        self._is_key_current = True
         self._key_outdated = Signal()
 
     @staticmethod
     async def load(client: AsyncClient, id: str, own: RuleLists, timeout: float) -> "Namespace":
-        """Raises MeshError if the worker must not start."""
+        """Raises MeshError if the worker must not start. Without the key, it would take every other peer for a client."""
         record = await client.get_namespace(v1.GetNamespaceRequest(id=id), timeout=timeout)
-        namespace = Namespace(client, id, own, record)
-        await namespace._fetch_key()
-        return namespace
+        try:
+            response = await client.get_forwarding_key(v1.GetForwardingKeyRequest(id=id), timeout=timeout)
+        except MeshError as error:
+            error.detail += f"; forwarding requests needs the key of {id}"
+            raise
+        return Namespace(client, id, own, record, response.key)
 
     @asynccontextmanager
     async def following(self, report: Callable[[str, v1.RequestRules], None]) -> AsyncIterator[None]:
@@ -112,14 +114,14 @@ class Namespace:
         while True:
             await self._key_outdated.wait(_KEY_RETRY_S)
             if not self._is_key_current:
-                await self._fetch_key()
+                await self._refresh_key()
 
-    async def _fetch_key(self) -> None:
-        """A failure keeps the known key, so that an outage does not make the worker believe every client."""
+    async def _refresh_key(self) -> None:
+        """A failure keeps the known key."""
         self._is_key_current = True
         request = v1.GetForwardingKeyRequest(id=self.id)
         try:
-            self.forwarding_key = (await self._client.get_forwarding_key(request, timeout=_KEY_TIMEOUT_S)).key or None
+            self.forwarding_key = (await self._client.get_forwarding_key(request, timeout=_KEY_TIMEOUT_S)).key
         except MeshError as error:
             _log.debug("cannot get the forwarding key of namespace %s, retrying: %s", self.id, error)
             self._is_key_current = False

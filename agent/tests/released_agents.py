@@ -1,7 +1,11 @@
-"""Agents of the latest release beside today's. The two take each role in turn, so both keep one contract."""
+"""Agents of the latest release beside today's. The two take each role in turn, so both keep one contract.
+
+These tests need the release's built programs, so only `./check long` runs them.
+"""
 
 import json
 import os
+import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
@@ -9,10 +13,17 @@ from pathlib import Path
 from typing import Any
 
 import pytest
+import test_asgi
 from agents import HOST, Agent, Service, describe_token, free_port, needs, request
 from calls import PROTOCOLS, command_for, echo
-from devmesh import PROGRAMS, DevMesh, wait_for
+from devmesh import PROGRAMS, ROOT, DevMesh, run, wait_for
 from meshkit import v1
+from test_asgi import stack
+from test_asgi_hop import LARGE, headers_seen, start_mesh, upload
+from test_released import LATEST
+from test_spellings import COMMAND, check_spellings
+
+__all__ = ["stack"]
 
 RELEASED = PROGRAMS / "released"
 HOOKS = ("--cache", "hooks", "--hooks", "http://127.0.0.1:{port}/hooks")
@@ -73,7 +84,7 @@ def test_headers_hooks_shards_file_and_metrics_are_those_of_the_release(service:
         assert headers["mesh-fence"] == parent["fence"]
         assert headers["mesh-range"] == "{first}-{last}".format(**parent["range"])
         assert headers["x-forwarded-for"].startswith("127.")
-    hop = {"Mesh-Hop": "1", "Mesh-Namespace": service.name, "Mesh-Peer": owner.name}
+    hop = {"Mesh-Hop": "2", "Mesh-Namespace": f"{service.name};2", "Mesh-Peer": owner.name}
     refused = request(other.port, "/echo/k", None, *hop.items())
     assert (refused.status, refused.headers["mesh-refused"]) == (421, "not_owner")
     probe = request(other.port, "/echo/k", None, ("Mesh-Hop", "1"), ("Mesh-Namespace", "?"))
@@ -186,7 +197,7 @@ def test_process_of_a_shard_gets_its_variables_and_succeeds_a_killed_one(
     assert service.lines("starts") == [f"0 {service.name} 0 {one['token']} {one['fence']}" for one in tokens]
 
 
-def test_agents_of_two_namespaces_join_a_released_node_and_serve_all_keys_once_finalized(tmp_path: Path) -> None:
+def test_agents_of_two_namespaces_serve_all_keys_with_a_released_node_and_after_its_upgrade(tmp_path: Path) -> None:
     with ExitStack() as stack:
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr("devmesh.PROGRAMS", RELEASED)
@@ -196,16 +207,73 @@ def test_agents_of_two_namespaces_join_a_released_node_and_serve_all_keys_once_f
         def owners() -> set[tuple[str, str]]:
             return {(shard.namespace, shard.owner) for shard in service.admin.iter_shards(v1.ListShardsRequest())}
 
+        def statuses() -> set[int]:
+            return {request(agent.port, f"/echo/{key}").status for agent in (carts, orders) for key in range(32)}
+
         for name in names:
             mesh.cli("namespaces", "create", name, "--service", service.name, "--shards", "4", "--wait")
         carts = service.start("a", "--namespace", "carts")
         wait_for(lambda: owners() == {("carts", carts.name), ("orders", "")})
         orders = service.start("b", "--namespace", "orders")
         wait_for(lambda: owners() == {("carts", carts.name), ("orders", orders.name)})
+        assert statuses() == {200}
+
         mesh.kill()
         mesh.nodes[0]["command"][0] = PROGRAMS / "meshkit-node"
         mesh.start()
         wait_for(lambda: not service.admin.get_upgrade(v1.GetUpgradeRequest()).blockers)
         mesh.cli("upgrade", "finalize", "--yes")
         wait_for(lambda: owners() == {("carts", carts.name), ("orders", orders.name)})
-        assert {request(agent.port, f"/echo/{key}").status for agent in (carts, orders) for key in range(32)} == {200}
+        assert statuses() == {200}
+
+
+def test_agent_joins_a_namespace_with_rules_and_its_first_hop_is_believed(
+    service: Service, releases: list[Path]
+) -> None:
+    service.create(1)
+    service.mesh.cli("namespaces", "policy", service.name, "--key", "path:2", "--yes")
+    service.wait_for_owners(start(service, releases[0], "a"))
+    other = start(service, releases[1], "b")
+    # An owner that does not believe the sender would append its address.
+    assert "," not in echo(service, "http", other.port)["x-forwarded-for"]
+
+
+@needs("typescript")
+def test_each_spelling_reaches_the_one_owner_or_is_refused(service: Service) -> None:
+    service.create(2)
+    agents = start(service, RELEASED, "a", command=COMMAND), start(service, PROGRAMS, "b", command=COMMAND)
+    service.wait_for_owners(*agents)
+    check_spellings(*agents)
+
+
+def test_workers_and_agents_of_both_releases_reach_and_believe_each_other(
+    mesh: DevMesh, tmp_path: Path, stack: ExitStack, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    package = tmp_path / "released"
+    monkeypatch.setenv("MESH_RUN_DIR", str(tmp_path / "run"))
+    package.mkdir()
+    run("tar", "-xzf", ROOT / f"tests/released/{LATEST}/python.tar.gz", "-C", package)
+
+    service = test_asgi.Service(mesh, tmp_path, stack, 1)
+    workers = [service.start(test_asgi.UVICORN), service.start(test_asgi.UVICORN, PYTHONPATH=str(package))]
+    entries = []
+    for programs in (PROGRAMS, RELEASED):
+        port = str(free_port())
+        flags = ["--service", service.name, "--upstream", f"127.0.0.1:{port}", "--cache", "none"]
+        command = [sys.executable, "-m", "uvicorn", "--no-proxy-headers", "--port", port, "asgi_app:api"]
+        entries.append(start_mesh(service, programs, "agent", *flags, "--", *command))
+    entries += [worker.address() for worker in workers]
+    wait_for(lambda: len(service.peers()) == 4)
+
+    pids = set()
+    for peer in service.peers():
+        if wait_for(lambda: service.shards()[0].owner) != peer:
+            service.admin.move_shard(v1.MoveShardRequest(namespace=service.name, shard=0, to=peer))
+        wait_for(lambda: service.shards()[0].owner == peer)  # noqa: B023 - used at once
+        replies = [upload(entry, body, {}) for body in (b"small", LARGE) for entry in entries]
+        ((url, pid),) = {(seen["url"], seen["pid"]) for seen in replies}
+        assert url == "http://shop.example/digest/a"
+        pids.add(pid)
+        # A receiver that does not believe the sender would append 127.0.0.1. A worker adds nothing to its own requests.
+        assert {headers_seen(entry, {}).get("x-forwarded-for", "127.0.0.2") for entry in entries} == {"127.0.0.2"}
+    assert len(pids) == 4

@@ -1,0 +1,97 @@
+"""No client's request goes to a program that only has the address of the key's owner."""
+
+import threading
+from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
+from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+
+import grpc
+import pytest
+from agents import HOST, Agent, Service, free_port, request
+from calls import WAIT_S, open_channel
+from devmesh import PATIENCE, wait_for
+from meshkit import Member
+
+REFUSED = {"Mesh-Refused": "not_owner"}
+AS_A_PEER = (421, REFUSED | {"Mesh-Hop": "2"})
+
+
+@contextmanager
+def listening(port: int, status: int, headers: dict[str, str]) -> Iterator[set[str]]:
+    """Gives this response to a probe, and 200 to a POST. Yields the methods of the requests that have arrived."""
+    methods = set()
+
+    class Handler(BaseHTTPRequestHandler):
+        def reply(self, status: int, headers: dict[str, str]) -> None:
+            methods.add(self.command)
+            self.rfile.read(int(self.headers["Content-Length"] or 0))
+            self.send_response(status)
+            for name, value in (headers | {"Content-Length": "0"}).items():
+                self.send_header(name, value)
+            self.end_headers()
+
+        def do_OPTIONS(self) -> None:
+            self.reply(status, headers)
+
+        def do_POST(self) -> None:
+            self.reply(200, {})
+
+    with ThreadingHTTPServer((HOST, port), Handler) as server:
+        threading.Thread(target=server.serve_forever).start()
+        try:
+            yield methods
+        finally:
+            server.shutdown()
+
+
+def proxy_for_owner_at(service: Service, port: int) -> Agent:
+    service.create(1)
+    options = {"context": service.mesh.context, "timeout": PATIENCE, "exit_proof": False}
+    member = service.stack.enter_context(Member.join(service.name, f"{HOST}:{port}", **options))
+    wait_for(lambda: member.shards)
+    return service.proxy("--key", "path:2", "--hold", "1s")
+
+
+def test_stranger_gets_only_probes_and_a_peer_that_follows_it_is_reached_at_once(service: Service) -> None:
+    port = free_port()
+    proxy = proxy_for_owner_at(service, port)
+    for status, headers in [(200, {}), (404, {}), (421, REFUSED), (200, AS_A_PEER[1])]:
+        with listening(port, status, headers) as methods:
+            reply = request(proxy.port, "/echo/k", b"secret")
+        assert methods == {"OPTIONS"}, status
+        assert (reply.status, reply.headers["mesh-cause"]) == (503, "unreachable")
+        assert f"no peer responds at {HOST}:{port}: it answers a probe with {status}".encode() in reply.body
+
+    with listening(port, *AS_A_PEER):
+        assert request(proxy.port, "/echo/k", b"secret").status == 200
+
+
+def test_address_is_probed_again_after_its_peer_has_closed_it(service: Service) -> None:
+    port = free_port()
+    proxy = proxy_for_owner_at(service, port)
+    with listening(port, *AS_A_PEER):
+        assert request(proxy.port, "/echo/k", b"secret").status == 200
+    assert request(proxy.port, "/echo/k", b"secret").status == 503
+
+    with listening(port, 200, {}) as methods:
+        assert request(proxy.port, "/echo/k", b"secret").status == 503
+    assert methods == {"OPTIONS"}
+
+
+def test_grpc_server_that_rejects_the_probe_gets_no_call(service: Service) -> None:
+    port, calls = free_port(), []
+    proxy = proxy_for_owner_at(service, port)
+    handler = grpc.unary_unary_rpc_method_handler(lambda body, _: calls.append(body) or b"")
+    threads = service.stack.enter_context(ThreadPoolExecutor())
+    server = grpc.server(threads, [grpc.method_handlers_generic_handler("Echo", {"k": handler})])
+    server.add_insecure_port(f"{HOST}:{port}")
+    server.start()
+    service.stack.callback(server.stop, 0)
+
+    with pytest.raises(grpc.RpcError) as failure:
+        open_channel(service, proxy.port).unary_unary("/Echo/k")(b"secret", timeout=WAIT_S)
+    assert (failure.value.code(), calls) == (grpc.StatusCode.UNAVAILABLE, [])
+
+    open_channel(service, port).unary_unary("/Echo/k")(b"direct", timeout=WAIT_S)
+    assert calls == [b"direct"]
