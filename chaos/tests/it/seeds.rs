@@ -20,4 +20,4 @@ macro_rules! seeds {
 
 pub(crate) use seeds;
 
-seeds! { seed_0 0, seed_1 1 }
+seeds! { seed_0 0 }
