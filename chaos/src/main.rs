@@ -3,19 +3,24 @@
 use std::{
     fmt,
     io::{self, Write},
+    path::PathBuf,
     process::ExitCode,
     time::Instant,
 };
 
 use clap::{Parser, Subcommand, ValueEnum};
 use meshkit_chaos::{
-    plant::{self, Plant, hunt},
+    plant::{self, Plant, hunt, stored::StoredSeeds},
     scenarios::{
         cluster, rebalance, regions,
-        services::{self, cuts, waits},
+        services::{self, cuts, missed_epoch, waits},
     },
-    seeds::{self, campaign},
-    world::{clock, outcome::Outcome, real_time, report},
+    seeds::{self, Ending, campaign},
+    world::{
+        clock,
+        outcome::{Outcome, Tolerance},
+        real_time, report,
+    },
 };
 use tracing_subscriber::{EnvFilter, fmt::format::Writer, fmt::time::FormatTime};
 
@@ -24,8 +29,7 @@ static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
 /// Deterministic simulation of a cluster under faults.
 ///
-/// Exit codes: 0 every invariant held · 1 a violation, or the simulation failed · 2 usage error · 3 insufficient
-/// coverage.
+/// Exit codes: 0 passed · 1 a violation, or the simulation failed · 2 usage error · 3 insufficient coverage.
 #[derive(Parser)]
 #[command(name = "meshkit-chaos", version)]
 struct Arguments {
@@ -34,6 +38,8 @@ struct Arguments {
     /// Turns on a planted bug, which an invariant has to catch. `meshkit-chaos plants` tries them all.
     #[arg(long, global = true, value_name = "NAME", value_parser = Plant::named)]
     plant: Option<Plant>,
+    #[command(flatten)]
+    tolerance: Tolerance,
 }
 
 #[derive(Subcommand)]
@@ -81,7 +87,9 @@ enum Mode {
         /// The fault.
         case: waits::Case,
     },
-    /// Runs seeds from 0 with each planted bug until an invariant catches it, and prints the table.
+    /// Promotes a region that has missed an emergency failover, while an owner still has the longer lease of that epoch.
+    MissedEpoch(Seeds),
+    /// Runs each planted bug on its stored seed, and prints the invariants that catch it.
     Plants(PlantsArguments),
     /// Lists the planted bugs that a test has to catch, each with that test's name.
     TestedPlants,
@@ -113,34 +121,47 @@ struct PlantsArguments {
     /// The bugs to try; all by default.
     #[arg(value_name = "NAME", value_parser = Plant::named)]
     names: Vec<Plant>,
-    /// The number of seeds after which a bug counts as missed.
-    #[arg(long, default_value_t = 50)]
+    /// If a bug's stored seed misses it, tries the seeds from 0, and stores the first that catches it.
+    #[arg(long)]
+    search: bool,
+    /// The number of seeds after which a search gives up.
+    #[arg(long, default_value_t = 50, requires = "search")]
     count: u64,
+    /// The file of the stored seeds.
+    #[arg(long, value_name = "FILE", default_value = concat!(env!("CARGO_MANIFEST_DIR"), "/planted-seeds.txt"))]
+    seeds: PathBuf,
     /// The number of seeds that run at once.
     #[arg(long, default_value_t = 2)]
     jobs: usize,
 }
 
 fn main() -> ExitCode {
-    let Arguments { command, plant } = Arguments::parse();
+    let Arguments {
+        command,
+        plant,
+        tolerance,
+    } = Arguments::parse();
     if let Some(plant) = plant {
         chaos_plants::switch_on(plant.name);
     }
     let outcome = match command {
-        Mode::Run(seeds) => seeds.run("run", cluster::run),
-        Mode::Rebalance { seeds, shards } => seeds.run(&format!("rebalance --shards {shards}"), |seed| {
+        Mode::Run(seeds) => seeds.run("run", tolerance, cluster::run),
+        Mode::Rebalance { seeds, shards } => seeds.run(&format!("rebalance --shards {shards}"), tolerance, |seed| {
             Ok(rebalance::run(rebalance::Options { seed, shards })?.outcome())
         }),
-        Mode::Regions { seeds, scenario, all } => run_regions(&seeds, scenario, all),
-        Mode::Services { seeds, options } => seeds.run(&options.command(), |seed| services::run(seed, options)),
-        Mode::Cuts { seeds, only } => {
-            seeds.run(&cuts::command(only.as_deref()), |seed| cuts::run(seed, only.as_deref()))
+        Mode::Regions { seeds, scenario, all } => run_regions(&seeds, scenario, all, tolerance),
+        Mode::Services { seeds, options } => {
+            seeds.run(&options.command(), tolerance, |seed| services::run(seed, options))
         }
-        Mode::Waits { seeds, case } => seeds.run(&case.command(), |seed| waits::run(seed, case)),
+        Mode::Cuts { seeds, only } => seeds.run(&cuts::command(only.as_deref()), tolerance, |seed| {
+            cuts::run(seed, only.as_deref())
+        }),
+        Mode::Waits { seeds, case } => seeds.run(&case.command(), tolerance, |seed| waits::run(seed, case)),
+        Mode::MissedEpoch(seeds) => seeds.run(missed_epoch::COMMAND, tolerance, missed_epoch::run),
         Mode::Plants(arguments) => run_plants(&arguments),
         Mode::TestedPlants => list_tested_plants(),
         Mode::Campaign(_) if plant.is_some() => Err("cannot run a campaign with a planted bug: use `plants`".into()),
-        Mode::Campaign(options) => run_campaign(&options),
+        Mode::Campaign(options) => run_campaign(&options, tolerance),
     };
     outcome.unwrap_or_else(|error| {
         writeln!(io::stderr(), "meshkit-chaos: {error}").ok();
@@ -166,18 +187,18 @@ fn prepare(log: Option<&str>) -> Result<()> {
 
 impl Seeds {
     /// Simulates one seed here, or starts `command` for each of many.
-    fn run(&self, command: &str, simulate: impl FnOnce(u64) -> Result<Outcome>) -> Result {
+    fn run(&self, command: &str, tolerance: Tolerance, simulate: impl FnOnce(u64) -> Result<Outcome>) -> Result {
         if let Some(count) = self.count {
-            return run_seeds(self.seed, count, self.jobs, command);
+            return run_seeds(self.seed, count, self.jobs, command, tolerance);
         }
         prepare(self.log.as_deref())?;
         let outcome = simulate(self.seed)?;
         outcome.write(&mut io::stdout().lock(), self.trace)?;
-        Ok(ExitCode::from(outcome.verdict() as u8))
+        Ok(ExitCode::from(outcome.verdict(tolerance) as u8))
     }
 }
 
-fn run_regions(seeds: &Seeds, scenario: Option<regions::Scenario>, all: bool) -> Result {
+fn run_regions(seeds: &Seeds, scenario: Option<regions::Scenario>, all: bool, tolerance: Tolerance) -> Result {
     let scripts = regions::Scenario::value_variants().iter().filter(|_| all);
     let mut worst = ExitCode::SUCCESS;
     for scenario in scripts.copied().map(Some).chain([scenario]) {
@@ -188,7 +209,7 @@ fn run_regions(seeds: &Seeds, scenario: Option<regions::Scenario>, all: bool) ->
         if all {
             writeln!(io::stdout(), "{}", options.command())?;
         }
-        let code = seeds.run(&options.command(), |_| regions::run(options))?;
+        let code = seeds.run(&options.command(), tolerance, |_| regions::run(options))?;
         if code != ExitCode::SUCCESS {
             worst = code;
         }
@@ -198,13 +219,29 @@ fn run_regions(seeds: &Seeds, scenario: Option<regions::Scenario>, all: bool) ->
 
 fn run_plants(arguments: &PlantsArguments) -> Result {
     let names = arguments.names.as_slice();
+    let plants = if names.is_empty() { plant::ALL } else { names };
+    let search_below = if arguments.search { arguments.count } else { 0 };
     let rows = hunt::run(
-        if names.is_empty() { plant::ALL } else { names },
-        arguments.count,
+        plants,
+        StoredSeeds::read(&arguments.seeds)?,
+        search_below,
         arguments.jobs,
     )?;
     hunt::write_table(&mut io::stdout().lock(), &rows)?;
-    Ok(exit_code(rows.iter().all(|(_, catch)| catch.is_some())))
+
+    let missed = rows.iter().filter(|(_, catch)| catch.is_none());
+    let missed = Vec::from_iter(missed.map(|(plant, _)| plant.name)).join(" ");
+    if missed.is_empty() {
+        Ok(ExitCode::SUCCESS)
+    } else if arguments.search {
+        Err(
+            format!("cannot catch {missed} within {search_below} seeds: an invariant or a fault has become weaker")
+                .into(),
+        )
+    } else {
+        let cure = format!("run `meshkit-chaos plants --search {missed}`, and commit the new seeds");
+        Err(format!("cannot catch every planted bug with its stored seed: {cure}").into())
+    }
 }
 
 fn list_tested_plants() -> Result {
@@ -214,24 +251,24 @@ fn list_tested_plants() -> Result {
     Ok(ExitCode::SUCCESS)
 }
 
-fn run_campaign(options: &campaign::Options) -> Result {
-    Ok(exit_code(campaign::run(options, &mut io::stdout())?))
+fn run_campaign(options: &campaign::Options, tolerance: Tolerance) -> Result {
+    let has_passed = campaign::run(options, tolerance, &mut io::stdout())?;
+    Ok(ExitCode::from(u8::from(!has_passed)))
 }
 
-fn exit_code(passed: bool) -> ExitCode {
-    if passed { ExitCode::SUCCESS } else { ExitCode::FAILURE }
-}
-
-fn run_seeds(from: u64, count: u64, jobs: usize, command: &str) -> Result {
+fn run_seeds(from: u64, count: u64, jobs: usize, command: &str, tolerance: Tolerance) -> Result {
     let started = Instant::now();
     let command = format!("{command}{}", report::plant_flag());
-    let arguments: Vec<_> = command.split(' ').collect();
+    let arguments: Vec<_> = command.split(' ').chain(tolerance.flag()).collect();
     let mut failed = Vec::new();
     seeds::run(from, count, jobs, &arguments, |seed, output| {
         let out = &mut io::stdout().lock();
-        writeln!(out, "seed {seed}: {}", seeds::verdict(output)).ok();
+        let ending = Ending::of(output);
+        writeln!(out, "seed {seed}: {ending}").ok();
         if !output.status.success() {
             failed.push(seed);
+        }
+        if ending != Ending::Held {
             out.write_all(&output.stdout)
                 .and_then(|()| out.write_all(&output.stderr))
                 .ok();

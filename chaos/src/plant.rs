@@ -3,6 +3,9 @@
 //! Each bug is a call of `is_planted` at the shipped line that it breaks. No scenario, invariant or test knows a bug.
 
 pub mod hunt;
+pub mod stored;
+
+use crate::world::findings::Subject;
 
 /// A planted bug.
 #[derive(Debug, Clone, Copy)]
@@ -13,11 +16,26 @@ pub struct Plant {
     pub name: &'static str,
     /// The wrong behaviour.
     pub effect: &'static str,
+    /// What it breaks.
+    subject: Subject,
 }
 
 impl Plant {
     const fn new(scenario: &'static str, name: &'static str, effect: &'static str) -> Self {
-        Self { scenario, name, effect }
+        Self {
+            scenario,
+            name,
+            effect,
+            subject: Subject::Safety,
+        }
+    }
+
+    /// Declares that the bug only falsifies what the mesh tells its operator.
+    const fn in_reports(self) -> Self {
+        Self {
+            subject: Subject::Reports,
+            ..self
+        }
     }
 
     /// Finds a bug by its name.
@@ -119,11 +137,12 @@ pub const ALL: &[Plant] = &[
     Plant::new("services", "death-by-reset", "A peer whose watch has broken is declared dead."),
     Plant::new("services", "stubborn-sick-leader", "A leader that is too slow does not give way."),
     Plant::new("services", "unbraked-crash", "The crash brake is off."),
-    Plant::new("services", "hidden-crash", "The shards of a crashed or silent owner count as served."),
-    Plant::new("services", "ignored-obstacles", "The leader drops the obstacles that peers report."),
-    Plant::new("services", "forgotten-observations", "`mesh why` ignores what the leader has observed."),
-    Plant::new("services", "alarming-move", "A shard counts as unserved as soon as a move stops it."),
-    Plant::new("services", "alarming-stop", "A service that was stopped on purpose counts as unserved."),
+    Plant::new("services", "hidden-crash", "The shards of a crashed or silent owner count as served.").in_reports(),
+    Plant::new("services", "ignored-obstacles", "The leader drops the obstacles that peers report.").in_reports(),
+    Plant::new("services", "forgotten-observations", "`mesh why` ignores what the leader has observed.").in_reports(),
+    Plant::new("services", "alarming-move", "A shard counts as unserved as soon as a move stops it.").in_reports(),
+    Plant::new("services", "alarming-stop", "A service that was stopped on purpose counts as unserved.").in_reports(),
+    Plant::new("missed-epoch", "unmissed-epoch", "A region that may have missed an epoch pauses only for the leases that it knows."),
     Plant::new("services --regions", "unawaited-suspicion", "A leader that regains the mesh lease ignores the suspicions in its log."),
     Plant::new("services --regions", "keep-in-old-field", "A keeping lease is sent as a full lease."),
     Plant::new("services --regions", "keep-starts-shards", "A peer starts shards under a keeping lease."),

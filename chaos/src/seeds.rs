@@ -3,6 +3,7 @@
 pub mod campaign;
 
 use std::{
+    fmt,
     io::{self, Read},
     process::{Command, Output, Stdio},
     sync::mpsc::{self, RecvTimeoutError},
@@ -11,6 +12,8 @@ use std::{
 };
 
 use parking_lot::Mutex;
+
+use crate::world::report::violated_invariants;
 
 /// A seed that runs for longer in real time is killed, because a task may loop without advancing simulated time.
 const SEED_TIMEOUT: Duration = Duration::from_secs(1_800);
@@ -36,14 +39,48 @@ pub fn run(
     })
 }
 
-/// Returns the result of a seed's process in words.
-#[must_use]
-pub fn verdict(output: &Output) -> &'static str {
-    match output.status.code() {
-        Some(0) => "held",
-        Some(3) => "insufficient coverage",
-        Some(1) => "VIOLATED",
-        _ => "DIED",
+/// The result of a seed's process.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Ending {
+    /// Every invariant held.
+    Held,
+    /// The run passed, although it violated these invariants about reports.
+    Tolerated(Vec<String>),
+    /// No violation failed the run, but it tested too little.
+    LowCoverage,
+    /// The run failed, and violated these invariants.
+    Violated(Vec<String>),
+    /// The simulation panicked, failed or was killed, so no invariant judged it.
+    Died,
+}
+
+impl Ending {
+    /// The first words of a tolerated run's ending.
+    const TOLERATED: &str = "wrong report";
+
+    /// Reads a process's exit code and its report.
+    #[must_use]
+    pub fn of(output: &Output) -> Self {
+        let invariants = violated_invariants(&String::from_utf8_lossy(&output.stdout));
+        match (output.status.code(), invariants.is_empty()) {
+            (Some(0), true) => Self::Held,
+            (Some(0), false) => Self::Tolerated(invariants),
+            (Some(3), _) => Self::LowCoverage,
+            (Some(1), false) => Self::Violated(invariants),
+            _ => Self::Died,
+        }
+    }
+}
+
+impl fmt::Display for Ending {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Held => f.write_str("held"),
+            Self::Tolerated(invariants) => write!(f, "{} ({})", Self::TOLERATED, invariants.join(", ")),
+            Self::LowCoverage => f.write_str("insufficient coverage"),
+            Self::Violated(invariants) => write!(f, "VIOLATED ({})", invariants.join(", ")),
+            Self::Died => f.write_str("DIED"),
+        }
     }
 }
 
@@ -56,7 +93,7 @@ pub(crate) fn in_parallel(jobs: usize, work: impl Fn() -> io::Result<()> + Sync)
 }
 
 /// Runs this program with `arguments` for one seed.
-fn run_one(arguments: &[&str], seed: u64) -> io::Result<Output> {
+pub(crate) fn run_one(arguments: &[&str], seed: u64) -> io::Result<Output> {
     let mut child = Command::new(std::env::current_exe()?)
         .args(arguments)
         .args(["--seed", &seed.to_string()])
@@ -91,4 +128,42 @@ fn read_all(pipe: Option<impl Read>) -> io::Result<Vec<u8>> {
 
 fn join<T>(thread: thread::ScopedJoinHandle<'_, io::Result<T>>) -> io::Result<T> {
     thread.join().map_err(|_| io::Error::other("a runner panicked"))?
+}
+
+#[cfg(test)]
+#[allow(clippy::unwrap_used, reason = "tests")]
+mod tests {
+    use std::{os::unix::process::ExitStatusExt, process::ExitStatus};
+
+    use super::*;
+    use crate::world::{findings::Findings, report::write_findings};
+
+    /// Returns the output of a process with this exit code, whose invariant `second` held or not.
+    pub(super) fn output(code: i32, holds: bool) -> Output {
+        let (mut second, mut stdout) = (Findings::default(), Vec::new());
+        second.check(holds, || "invariant third: VIOLATED".to_owned());
+        write_findings(&mut stdout, &[("first", Findings::default()), ("second", second)], &[]).unwrap();
+        Output {
+            status: ExitStatus::from_raw(code << 8),
+            stdout,
+            stderr: Vec::new(),
+        }
+    }
+
+    #[test]
+    fn ending_names_the_violated_invariants_unless_the_process_died() {
+        let second = vec!["second".to_owned()];
+        assert_eq!(Ending::of(&output(0, true)), Ending::Held);
+        assert_eq!(Ending::of(&output(0, false)), Ending::Tolerated(second.clone()));
+        assert_eq!(Ending::of(&output(1, false)), Ending::Violated(second));
+        assert_eq!(Ending::of(&output(3, true)), Ending::LowCoverage);
+
+        let killed = Output {
+            status: ExitStatus::from_raw(libc::SIGKILL),
+            ..output(0, false)
+        };
+        for died in [output(1, true), output(101, false), killed] {
+            assert_eq!(Ending::of(&died), Ending::Died);
+        }
+    }
 }

@@ -1,6 +1,7 @@
 //! The long run over all scenarios. It records each finished seed, so it can be stopped and resumed at any time.
 //!
-//! The next seed goes to the scenario that has had the least time for its share so far. Cheap scenarios therefore run more seeds.
+//! The first seed and the count determine the list of simulations. The time limit can only cut that list short, so a
+//! fast machine runs no seed that a slow one would not reach with more time.
 
 mod ledger;
 #[cfg(test)]
@@ -18,7 +19,11 @@ use clap::ValueEnum;
 use parking_lot::Mutex;
 
 use self::ledger::{Entry, Ledger};
-use crate::{scenarios::regions, seeds, world::report::flag};
+use crate::{
+    scenarios::regions,
+    seeds::{self, Ending},
+    world::{outcome::Tolerance, report::flag},
+};
 
 /// A scenario of the long run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, ValueEnum)]
@@ -52,23 +57,52 @@ impl Scenario {
         }
     }
 
-    /// Returns its shares of the time. Services and the cluster together get three quarters.
-    fn shares(self) -> u32 {
+    /// Returns the number of its simulations in each round.
+    fn per_round(self) -> u64 {
         match self {
-            Self::Run | Self::Services | Self::Elastic => 3,
-            Self::Failovers | Self::Rebalance | Self::Regions | Self::Scripts => 1,
+            Self::Run | Self::Scripts => 3,
+            Self::Services | Self::Elastic => 2,
+            Self::Failovers | Self::Rebalance | Self::Regions => 1,
         }
     }
 
-    /// Returns the arguments of each simulation that a seed runs.
-    fn commands(self) -> Vec<String> {
-        let script = |script: &regions::Scenario| format!("regions{}", flag("scenario", Some(*script)));
-        match self {
-            Self::Scripts => regions::Scenario::value_variants().iter().map(script).collect(),
-            Self::Elastic => vec!["services --elastic".to_owned()],
-            Self::Failovers => vec!["services --regions".to_owned()],
-            _ => vec![self.name().to_owned()],
+    /// Returns its simulation with this number, in a campaign whose first seed is `from`.
+    fn simulation(self, from: u64, number: u64) -> Simulation {
+        let command = match self {
+            Self::Scripts => {
+                // A short campaign plays only some scripts, so its first seed chooses where they begin.
+                let scripts = regions::Scenario::value_variants();
+                let index = from.wrapping_add(number) % scripts.len() as u64;
+                format!("regions{}", flag("scenario", Some(scripts[index as usize])))
+            }
+            Self::Elastic => "services --elastic".to_owned(),
+            Self::Failovers => "services --regions".to_owned(),
+            Self::Run | Self::Services | Self::Rebalance | Self::Regions => self.name().to_owned(),
+        };
+        let lap = match self {
+            Self::Scripts => number / regions::Scenario::value_variants().len() as u64,
+            _ => number,
+        };
+        Simulation {
+            scenario: self,
+            command,
+            seed: from.wrapping_add(lap),
         }
+    }
+}
+
+/// One run of a campaign.
+struct Simulation {
+    scenario: Scenario,
+    /// The program's arguments, without the seed.
+    command: String,
+    seed: u64,
+}
+
+impl Simulation {
+    fn entry<'a>(&self, ledger: &'a Ledger) -> Option<&'a Entry> {
+        let mut entries = ledger.entries().iter();
+        entries.find(|entry| entry.command == self.command && entry.seed == self.seed)
     }
 }
 
@@ -81,10 +115,10 @@ pub struct Options {
     /// A name for the sources of this program, such as their checksum. Seeds recorded under other names do not count.
     #[arg(long, alias = "commit", value_parser = parse_code)]
     code: String,
-    /// Ends once the record has this many finished seeds, over the selected scenarios.
+    /// The number of simulations, over the selected scenarios.
     #[arg(long, default_value_t = 5_000)]
     count: usize,
-    /// Starts no seed after this many minutes. With 0, only prints the totals.
+    /// Starts no seed after this many minutes, and fails if a scenario has had none. With 0, only prints the totals.
     #[arg(long, default_value_t = 60)]
     minutes: u32,
     /// The first seed of each scenario.
@@ -102,6 +136,24 @@ pub struct Options {
     scenarios: Vec<Scenario>,
 }
 
+impl Options {
+    /// Returns the simulations in their order: rounds, in which the scenarios take turns.
+    fn simulations(&self) -> Vec<Simulation> {
+        let scenarios = BTreeSet::from_iter(self.scenarios.iter().copied());
+        let turns = scenarios
+            .iter()
+            .flat_map(|&one| (0..one.per_round()).map(move |turn| (turn, one)));
+        let turns = BTreeSet::from_iter(turns);
+
+        let round = |round: u64| {
+            let simulation =
+                move |&(turn, one): &(u64, Scenario)| one.simulation(self.from, round * one.per_round() + turn);
+            turns.iter().map(simulation)
+        };
+        (0..self.count as u64).flat_map(round).take(self.count).collect()
+    }
+}
+
 fn parse_code(text: &str) -> Result<String, &'static str> {
     let is_word = (1..=100).contains(&text.len()) && text.chars().all(|character| character.is_ascii_graphic());
     is_word
@@ -109,103 +161,59 @@ fn parse_code(text: &str) -> Result<String, &'static str> {
         .ok_or("expected one word, such as the output of `git rev-parse HEAD`")
 }
 
-/// Runs the missing seeds, and prints the totals. Returns true if no recorded seed of this code failed.
+/// Runs the missing seeds, and prints the totals. Returns true if every scenario has run, and no recorded seed failed.
 ///
 /// # Errors
 /// The record or the output could not be written, or a process could not be started.
-pub fn run(options: &Options, out: &mut (impl Write + Send)) -> io::Result<bool> {
-    run_with(options, out, seeds::run_one)
+pub fn run(options: &Options, tolerance: Tolerance, out: &mut (impl Write + Send)) -> io::Result<bool> {
+    run_with(options, tolerance, out, seeds::run_one)
 }
 
 fn run_with(
     options: &Options,
+    tolerance: Tolerance,
     out: &mut (impl Write + Send),
     simulate: impl Fn(&[&str], u64) -> io::Result<Output> + Sync,
 ) -> io::Result<bool> {
     let (began, limit) = (Instant::now(), Duration::from_secs(u64::from(options.minutes) * 60));
-    let ledger = Ledger::open(&options.record, &options.code)?;
-    let taken = ledger
-        .entries()
-        .iter()
-        .map(|entry| (entry.command.clone(), entry.seed))
-        .collect();
-    let shared = Mutex::new((
-        Queue {
-            options,
-            ledger,
-            taken,
-            running: 0,
-        },
-        out,
-    ));
+    let (simulations, ledger) = (options.simulations(), Ledger::open(&options.record, &options.code)?);
+    let missing = Vec::from_iter(simulations.iter().filter(|one| one.entry(&ledger).is_none()));
+    let (queue, results) = (Mutex::new(missing.into_iter()), Mutex::new((ledger, out)));
+
     seeds::in_parallel(options.jobs, || {
         while began.elapsed() < limit {
-            let Some((scenario, command, seed)) = shared.lock().0.take() else {
-                break;
-            };
+            let Some(next) = queue.lock().next() else { break };
+            let arguments = Vec::from_iter(next.command.split(' ').chain(tolerance.flag()));
             let started = Instant::now();
-            let output = simulate(&command.split(' ').collect::<Vec<_>>(), seed)?;
+            let output = simulate(&arguments, next.seed)?;
             let entry = Entry {
-                scenario: scenario.name().to_owned(),
-                command,
-                seed,
+                scenario: next.scenario.name().to_owned(),
+                command: next.command.clone(),
+                seed: next.seed,
                 time: started.elapsed(),
-                verdict: seeds::verdict(&output).to_owned(),
+                verdict: Ending::of(&output).to_string(),
             };
-            let (queue, out) = &mut *shared.lock();
+
+            let (ledger, out) = &mut *results.lock();
             writeln!(out, "{entry}")?;
-            if !output.status.success() {
+            if !entry.has_held() {
                 out.write_all(&[output.stdout, output.stderr].concat())?;
             }
-            queue.running -= 1;
-            queue.ledger.add(entry)?;
+            ledger.add(entry)?;
         }
         Ok(())
     })?;
-    let (queue, out) = shared.into_inner();
-    write_totals(out, options, queue.ledger.entries())
+
+    let (ledger, out) = results.into_inner();
+    let entries = Vec::from_iter(simulations.iter().filter_map(|one| one.entry(&ledger)));
+    write_totals(out, &options.code, &entries)?;
+    conclude(out, options, tolerance, &entries)
 }
 
-/// Chooses the next simulation.
-struct Queue<'a> {
-    options: &'a Options,
-    ledger: Ledger,
-    /// The commands and seeds that have finished or are running.
-    taken: BTreeSet<(String, u64)>,
-    running: usize,
-}
-
-impl Queue<'_> {
-    fn take(&mut self) -> Option<(Scenario, String, u64)> {
-        let Options {
-            scenarios, count, from, ..
-        } = self.options;
-        let entries = |scenario: Scenario| {
-            let all = self.ledger.entries().iter();
-            all.filter(move |entry| entry.scenario == scenario.name())
-        };
-        let distinct: BTreeSet<_> = scenarios.iter().copied().collect();
-        if distinct.iter().flat_map(|scenario| entries(*scenario)).count() + self.running >= *count {
-            return None;
-        }
-        let time =
-            |scenario: &Scenario| entries(*scenario).map(|entry| entry.time).sum::<Duration>() / scenario.shares();
-        let scenario = distinct.into_iter().min_by_key(time)?;
-        let commands = scenario.commands();
-        let mut all = (*from..=u64::MAX).flat_map(|seed| commands.iter().map(move |command| (command.clone(), seed)));
-        let (command, seed) = all.find(|next| self.taken.insert(next.clone()))?;
-        self.running += 1;
-        Some((scenario, command, seed))
-    }
-}
-
-/// Writes a table of the seeds, and lists those that did not hold. Returns true if none failed.
-fn write_totals(out: &mut impl Write, options: &Options, entries: &[Entry]) -> io::Result<bool> {
-    writeln!(out, "\ncode {}\n", options.code)?;
-    writeln!(
-        out,
-        "| scenario | seeds | held | failed | minutes |\n|---|---|---|---|---|"
-    )?;
+/// Writes a table of the finished seeds.
+fn write_totals(out: &mut impl Write, code: &str, entries: &[&Entry]) -> io::Result<()> {
+    writeln!(out, "\ncode {code}\n")?;
+    writeln!(out, "| scenario | seeds | held | minutes |\n|---|---|---|---|")?;
     let scenarios = Scenario::value_variants().iter().map(|scenario| Some(scenario.name()));
     for name in scenarios.chain([None]) {
         let own = || {
@@ -215,13 +223,36 @@ fn write_totals(out: &mut impl Write, options: &Options, entries: &[Entry]) -> i
         };
         let (seeds, held) = (own().count(), own().filter(|entry| entry.has_held()).count());
         let minutes = own().map(|entry| entry.time).sum::<Duration>().as_secs_f64() / 60.0;
-        let failed = seeds - held;
         let name = name.unwrap_or("all");
-        writeln!(out, "| {name} | {seeds} | {held} | {failed} | {minutes:.1} |")?;
+        writeln!(out, "| {name} | {seeds} | {held} | {minutes:.1} |")?;
+    }
+    Ok(())
+}
+
+/// Lists the seeds that did not hold, and what the time limit has cut off. Returns true if the campaign has passed.
+fn conclude(out: &mut impl Write, options: &Options, tolerance: Tolerance, entries: &[&Entry]) -> io::Result<bool> {
+    let mut has_passed = true;
+    if entries.len() < options.count {
+        writeln!(
+            out,
+            "the time sufficed for {} of {} seeds",
+            entries.len(),
+            options.count
+        )?;
+    }
+    for name in options.scenarios.iter().map(|scenario| scenario.name()) {
+        if entries.iter().all(|entry| entry.scenario != name) {
+            writeln!(out, "FAILED      no seed of {name} has run: raise --minutes or --count")?;
+            has_passed = false;
+        }
     }
 
     for entry in entries.iter().filter(|entry| !entry.has_held()) {
-        writeln!(out, "{entry}")?;
+        // `./check` copies the lines that begin with `tolerated` into its summary.
+        let is_tolerated = tolerance.tolerate_reports && entry.verdict.starts_with(Ending::TOLERATED);
+        let label = if is_tolerated { "tolerated" } else { "FAILED" };
+        writeln!(out, "{label:<12}meshkit-chaos {entry}")?;
+        has_passed &= is_tolerated;
     }
-    Ok(entries.iter().all(Entry::has_held))
+    Ok(has_passed)
 }

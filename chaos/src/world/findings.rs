@@ -5,9 +5,21 @@ use fleet::ownership::Observations;
 /// Maximum number of violations that one invariant reports.
 const REPORTED_MAX: usize = 10;
 
+/// What an invariant is about.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Subject {
+    /// What the mesh does: one owner, rising tokens, no lost write, and recovery. A violation fails every run.
+    #[default]
+    Safety,
+    /// What the mesh tells its operator, as in `mesh status` and `mesh why`. A run may tolerate a violation.
+    Reports,
+}
+
 /// The result of one invariant.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Findings {
+    /// What the invariant is about.
+    pub subject: Subject,
     /// Number of checks made.
     pub checked: usize,
     /// The first violations.
@@ -17,6 +29,14 @@ pub struct Findings {
 }
 
 impl Findings {
+    /// Returns the empty result of an invariant about reports.
+    pub(crate) fn of_reports() -> Self {
+        Self {
+            subject: Subject::Reports,
+            ..Self::default()
+        }
+    }
+
     /// Counts one check, and records a violation unless `holds`.
     pub(crate) fn check(&mut self, holds: bool, describe: impl FnOnce() -> String) {
         self.checked += 1;
@@ -35,6 +55,7 @@ impl Findings {
 pub(crate) fn one_owner(seen: &Observations) -> Findings {
     let count = |number| usize::try_from(number).unwrap_or(usize::MAX);
     Findings {
+        subject: Subject::Safety,
         checked: count(seen.starts),
         violations: seen.told.iter().map(|violation| format!("{violation:?}")).collect(),
         suppressed: count(seen.violations).saturating_sub(seen.told.len()),

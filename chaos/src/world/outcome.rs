@@ -8,7 +8,7 @@ use std::{
 
 use super::{
     Result, clock,
-    findings::Findings,
+    findings::{Findings, Subject},
     history::Record,
     report::{plant_flag, write_findings, write_log},
     simulation::{Workload, World},
@@ -32,12 +32,32 @@ pub struct Outcome {
 /// The result of a run. Its number is the program's exit code.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// Every invariant held.
+    /// Every invariant held, or its violation is tolerated.
     Held = 0,
     /// An invariant was violated.
     Violated = 1,
-    /// Every invariant held, but the run tested too little.
+    /// No violation fails the run, but the run tested too little.
     LowCoverage = 3,
+}
+
+/// Decides which violations fail a run.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::Args)]
+pub struct Tolerance {
+    /// Lists a wrong or vague report of the mesh, such as a late warning, and passes. Only safety then fails a run.
+    #[arg(long, global = true)]
+    pub tolerate_reports: bool,
+}
+
+impl Tolerance {
+    /// Returns the flag that gives another run this tolerance, if it needs one.
+    #[must_use]
+    pub fn flag(self) -> Option<&'static str> {
+        self.tolerate_reports.then_some("--tolerate-reports")
+    }
+
+    fn accepts(self, findings: &Findings) -> bool {
+        findings.violations.is_empty() || (self.tolerate_reports && findings.subject == Subject::Reports)
+    }
 }
 
 /// Describes each count that is below its minimum.
@@ -63,6 +83,17 @@ impl<W: Workload> World<W> {
             ..Findings::default()
         }
     }
+
+    /// Judges a report that a script has read. The script goes on, so that a wrong report cannot hide a later violation.
+    pub fn check_report(&mut self, is_right: bool, otherwise: &str) {
+        let describe = || format!("at {:?}: {otherwise}", clock::now());
+        self.reports.check(is_right, describe);
+    }
+
+    /// Returns the invariant of [`Self::check_report`], unless the run's scripts have read no report.
+    pub fn scripted_reports(&self) -> Option<(&'static str, Findings)> {
+        (self.reports.checked > 0).then(|| ("scripted-reports", self.reports.clone()))
+    }
 }
 
 impl Outcome {
@@ -74,8 +105,8 @@ impl Outcome {
 
     /// Returns the run's verdict.
     #[must_use]
-    pub fn verdict(&self) -> Verdict {
-        if !self.passed() {
+    pub fn verdict(&self, tolerance: Tolerance) -> Verdict {
+        if !self.findings.iter().all(|(_, findings)| tolerance.accepts(findings)) {
             Verdict::Violated
         } else if self.gaps().is_empty() {
             Verdict::Held
@@ -127,5 +158,44 @@ impl Outcome {
             )?;
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn verdicts(violated: &[Subject], fired: usize) -> [Verdict; 2] {
+        let findings = violated.iter().map(|&subject| {
+            let mut findings = Findings {
+                subject,
+                ..Findings::default()
+            };
+            findings.check(false, String::new);
+            ("rule", findings)
+        });
+        let outcome = Outcome {
+            seed: 0,
+            command: String::new(),
+            findings: findings.collect(),
+            fired: [("crash".to_owned(), fired)].into(),
+            shortfalls: Vec::new(),
+            summary: Vec::new(),
+            simulated: Duration::ZERO,
+            record: Record::default(),
+        };
+        [false, true].map(|tolerate_reports| outcome.verdict(Tolerance { tolerate_reports }))
+    }
+
+    #[test]
+    fn tolerance_covers_wrong_reports_but_neither_safety_nor_a_fault_that_did_not_fire() {
+        use Subject::{Reports, Safety};
+        use Verdict::{Held, LowCoverage, Violated};
+
+        assert_eq!(verdicts(&[], 1), [Held, Held]);
+        assert_eq!(verdicts(&[Reports], 1), [Violated, Held]);
+        assert_eq!(verdicts(&[Safety], 1), [Violated, Violated]);
+        assert_eq!(verdicts(&[Reports, Safety], 1), [Violated, Violated]);
+        assert_eq!(verdicts(&[Reports], 0), [Violated, LowCoverage]);
     }
 }

@@ -10,6 +10,7 @@ use tokio::task::JoinHandle;
 
 use super::{
     Result, clock, ensure,
+    findings::Findings,
     history::History,
     layout::{Host, Layout, Region},
     machine::{Machine, Tuning},
@@ -54,6 +55,8 @@ pub(crate) struct World<W> {
     pub rng: StdRng,
     /// The number of times that each fault had its effect.
     pub fired: BTreeMap<String, usize>,
+    /// The verdicts on the reports that scripts have read.
+    pub(super) reports: Findings,
     pub tuning: Tuning,
 }
 
@@ -84,6 +87,7 @@ impl<W: Workload> World<W> {
             log: History::default(),
             rng,
             fired: BTreeMap::new(),
+            reports: Findings::of_reports(),
             tuning,
         })
     }

@@ -7,6 +7,7 @@
 //!
 //! `cuts` is a run of its own with the same services: a table of single cuts, of which none may stop an owner.
 //! `waits` is another: it loses machines, the region or leaders, and limits the time until the keys are served again.
+//! `missed_epoch` promotes a region that has missed an emergency failover.
 
 pub mod cuts;
 mod evidence;
@@ -31,6 +32,7 @@ mod verdicts;
 pub mod waits;
 mod workload;
 
+pub use self::operator::missed_epoch;
 use self::{evidence::Activity, operator::Script, plan::Plan, workload::Services};
 use crate::world::{
     Result, clock,
@@ -103,10 +105,11 @@ pub fn run(seed: u64, options: Options) -> Result<Outcome> {
         world.end_faults(&plan)?;
         world.recover()
     });
-    let progress = world.verdict(&played);
+    let mut progress = world.verdict(&played);
     world.workload.evidence.elections = world.observer.elections.clone();
     let mut findings = invariants::check(&world.workload.evidence);
-    findings.extend(world.check_truth());
+    findings.extend(world.check_truth(&mut progress));
+    findings.extend(world.scripted_reports());
 
     let Services {
         evidence,

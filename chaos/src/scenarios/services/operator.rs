@@ -7,6 +7,7 @@ pub mod automatic;
 mod calls;
 mod disasters;
 mod half_broken;
+pub mod missed_epoch;
 mod routine;
 
 use std::{collections::BTreeSet, fmt, time::Duration};

@@ -218,7 +218,9 @@ impl World {
     }
 
     /// Ends the probes, and asks `mesh why` about each key that had an outage.
-    pub(super) fn check_truth(&mut self) -> Vec<(&'static str, Findings)> {
+    ///
+    /// The world runs on meanwhile. If a node stops, that violates `progress`, and is no mere lack of a report.
+    pub(super) fn check_truth(&mut self, progress: &mut Findings) -> Vec<(&'static str, Findings)> {
         let truth = &mut self.workload.truth;
         truth.record(Vec::new(), |_| None);
         truth.next_probe = Duration::MAX;
@@ -232,12 +234,11 @@ impl World {
             statuses: std::mem::take(&mut *truth.statuses.lock()),
             ..std::mem::take(&mut truth.accounts)
         };
-        // The check reports each timeline that is missing.
         if let Err(error) = self.ask_why(&mut accounts) {
-            self.log_line(format!("cannot ask why: {error}"));
+            progress.check(false, || format!("while the operator asked why: {error}"));
         }
         let rules = accounts.check().map(|(name, checks)| {
-            let mut findings = Findings::default();
+            let mut findings = Findings::of_reports();
             for check in checks {
                 findings.check(check.is_ok(), || check.err().unwrap_or_default());
             }
@@ -253,7 +254,11 @@ impl World {
         for request in accounts.questions(clock::now()) {
             let (id, client) = ((request.namespace.clone(), request.key.clone()), client.clone());
             let call = self.clients.spawn(async move { client.explain_key(request).await });
-            accounts.timelines.insert(id, self.join(call)??.message);
+            match self.join(call)? {
+                Ok(response) => drop(accounts.timelines.insert(id, response.message)),
+                // The check reports each timeline that is missing.
+                Err(error) => self.log_line(format!("cannot ask why: {error}")),
+            }
         }
         Ok(())
     }

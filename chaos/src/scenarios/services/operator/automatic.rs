@@ -192,10 +192,11 @@ fn reach_witness_late(world: &mut World) -> Result {
     world.advance(75 * SECOND)?;
     hold(world, |world| _ = world.network.heal())?;
     let status = read_status(world, West)?;
-    ensure(
+    world.check_report(
         status.ends_with("an operator may have acted"),
         &format!("automatic failover is {status}"),
-    )
+    );
+    Ok(())
 }
 
 /// Moves a shard in the history that will be lost. Its new owner meets `fault`, and all other keys must stay served.
@@ -291,7 +292,7 @@ pub(super) fn lose_region(world: &mut World, prepare: impl FnOnce(&mut World) ->
     ensure(taken <= FAILOVER_MAX, "the first write was late")?;
     world.advance_up_to(15)?;
     let status = read_status(world, world.observer.active())?;
-    ensure(status.starts_with("used"), &format!("automatic failover is {status}"))?;
+    world.check_report(status.starts_with("used"), &format!("automatic failover is {status}"));
     mend(world, &old, &others);
     world.power_on(&old)?;
     resume_service(world, mesh(world)?.epoch(), LostHistory::default())?;

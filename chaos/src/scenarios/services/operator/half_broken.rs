@@ -75,7 +75,7 @@ pub(super) fn roll_back_disks(world: &mut World, step: Step) -> Result {
     ensure(!has_served, "the rolled-back cluster serves")?;
     let status = world.call::<methods::GetStatus>(from, Default::default())??;
     let is_reported = status.findings.iter().any(|finding| finding.name == "ROLLED_BACK");
-    ensure(is_reported, "the status does not show the rollback")?;
+    world.check_report(is_reported, "the status does not show the rollback");
 
     world.promote(to, Promotion::Lossy)??;
     world.run_until(PHASE_TIMEOUT, "the rolled-back cluster to follow", |world| {
