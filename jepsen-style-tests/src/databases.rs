@@ -145,7 +145,7 @@ fn set_up_and_run(plan: &Plan, record: &mut Record, progress: &mut impl FnMut(&s
 
     save_history(&history, &plan.out.join("history.jsonl"))?;
     fs::copy(store.log(), plan.out.join("store.log")).map_err(Error::file(&store.log()))?;
-    testbed.save_logs(&plan.out)?;
+    record.violations.extend(testbed.save_logs(&plan.out)?);
     ran.and(checked)
 }
 

@@ -91,6 +91,9 @@ struct Run {
     /// Seed for the order of faults and the clients' choices; random by default.
     #[arg(long)]
     seed: Option<u64>,
+    /// Lists a wrong or vague report of the mesh, such as a late warning, and passes. Only safety then fails the run.
+    #[arg(long)]
+    tolerate_reports: bool,
     /// Directory for the histories, the verdict, the report and the nodes' logs.
     #[arg(long, default_value = "./jepsen-run")]
     out: PathBuf,
@@ -119,6 +122,7 @@ impl Run {
             resizes: self.resizes,
             nodes: self.nodes,
             seed: self.seed.unwrap_or_else(rand::random),
+            tolerates_reports: self.tolerate_reports,
             out: self.out,
             environment: self.environment,
         };
@@ -133,7 +137,7 @@ fn conclude(record: &Record, out: &Path) -> Result<bool, Error> {
     println!("report      {}", out.join("report.html").display());
     print!("{}", run::summary(record));
     match record.error {
-        Some(_) if record.violations.is_empty() => Err(harness::Error::new("the run was not completed").into()),
+        Some(_) if record.failures() == 0 => Err(harness::Error::new("the run was not completed").into()),
         _ => Ok(record.passed()),
     }
 }

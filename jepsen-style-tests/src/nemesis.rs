@@ -36,7 +36,7 @@ pub const DEADLINE: Duration = Duration::from_secs(120);
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Returns the order of the faults in one round. The upgrade begins the first round, because a mesh is upgraded only
-/// once, and the release has known faults.
+/// once, and the other faults are meant for today's program.
 pub fn round(faults: &[Fault], is_first: bool, rng: &mut StdRng) -> Vec<Fault> {
     let mut round = faults.to_vec();
     round.retain(|fault| is_first || *fault != Fault::Upgrade);

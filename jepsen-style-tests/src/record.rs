@@ -30,14 +30,26 @@ pub struct Record {
     pub missing: Vec<String>,
     /// The violations found.
     pub violations: Vec<Violation>,
+    /// True if a wrong or vague report is only listed, so that only safety fails the run.
+    pub tolerates_reports: bool,
     /// The error that ended the run early.
     pub error: Option<String>,
 }
 
 impl Record {
-    /// Returns true if the run was completed, counts, and found no violation.
+    /// Returns true if the run was completed, counts, and found no violation that fails it.
     pub fn passed(&self) -> bool {
-        self.violations.is_empty() && self.missing.is_empty() && self.error.is_none()
+        self.failures() == 0 && self.missing.is_empty() && self.error.is_none()
+    }
+
+    /// Returns the number of violations that fail the run.
+    pub fn failures(&self) -> usize {
+        self.violations.iter().filter(|found| !self.tolerates(found)).count()
+    }
+
+    /// Returns true if the run may pass with this violation.
+    pub fn tolerates(&self, violation: &Violation) -> bool {
+        self.tolerates_reports && violation.subject == Subject::Reports
     }
 }
 
@@ -152,9 +164,20 @@ pub struct SkippedNemesis {
     pub allowed: bool,
 }
 
+/// What a guarantee is about.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Subject {
+    /// What the mesh does: one owner, rising tokens, no lost write, and recovery. A violation fails every run.
+    Safety,
+    /// What the mesh tells its operator, as in `mesh status` and `mesh why`. A run may tolerate a violation.
+    Reports,
+}
+
 /// A broken guarantee.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
+    /// What the guarantee is about.
+    pub subject: Subject,
     /// The guarantee, such as `linearizability`.
     pub guarantee: String,
     /// One sentence that states the problem.
@@ -164,12 +187,21 @@ pub struct Violation {
 }
 
 impl Violation {
-    /// Returns a violation without a history.
+    /// Returns a violation of safety, without a history.
     pub fn new(guarantee: &str, problem: impl Into<String>) -> Self {
         Self {
+            subject: Subject::Safety,
             guarantee: guarantee.to_owned(),
             problem: problem.into(),
             history: Vec::new(),
+        }
+    }
+
+    /// Returns the violation that a wrong or vague report is.
+    pub fn of_report(guarantee: &str, problem: impl Into<String>) -> Self {
+        Self {
+            subject: Subject::Reports,
+            ..Self::new(guarantee, problem)
         }
     }
 }

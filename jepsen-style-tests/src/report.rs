@@ -93,8 +93,8 @@ fn page(record: &Record) -> String {
 fn verdict(record: &Record) -> String {
     if record.passed() {
         "Passed".to_owned()
-    } else if !record.violations.is_empty() {
-        format!("Failed: {}", counted(record.violations.len(), "violation"))
+    } else if record.failures() > 0 {
+        format!("Failed: {}", counted(record.failures(), "violation"))
     } else if record.error.is_some() {
         "Failed: the run was not completed".to_owned()
     } else {

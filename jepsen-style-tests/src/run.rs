@@ -53,6 +53,8 @@ pub struct Plan {
     pub nodes: u16,
     /// Seed for the order of faults and the clients' choices. Runs are not repeatable, because they depend on timing.
     pub seed: u64,
+    /// True if a wrong or vague report is only listed, so that only safety fails the run.
+    pub tolerates_reports: bool,
     /// Directory for the histories, the verdict, the report and the nodes' logs. It is created if necessary.
     pub out: PathBuf,
     /// Settings of the nodes: `("MESHKIT_LOG__LEVEL", "debug")`.
@@ -72,6 +74,7 @@ pub fn run(plan: &Plan, mut progress: impl FnMut(&str)) -> Result<Record> {
     }
     let mut record = Record {
         title: "Live faults".to_owned(),
+        tolerates_reports: plan.tolerates_reports,
         ..Record::default()
     };
     let plan = &without_skips(plan, &Programs::find()?, &mut record);
@@ -86,7 +89,8 @@ pub fn run(plan: &Plan, mut progress: impl FnMut(&str)) -> Result<Record> {
     record.settings = settings.map(|(name, value)| (name.to_owned(), value)).into();
     let ran = Testbed::prepare(layout(plan)).and_then(|mut testbed| {
         let ran = run_on(plan, &mut testbed, &mut record, &mut progress);
-        ran.and(testbed.save_logs(&plan.out))
+        let panics = testbed.save_logs(&plan.out);
+        ran.and(panics.map(|panics| record.violations.extend(panics)))
     });
     if let Err(error) = ran {
         record.error.get_or_insert(error.to_string());
@@ -341,6 +345,7 @@ mod tests {
                 resizes: 0,
                 nodes: 3,
                 seed: 0,
+                tolerates_reports: false,
                 out: PathBuf::new(),
                 environment: Vec::new(),
             };

@@ -9,6 +9,7 @@ use harness::{Clock, Mesh, Network, Programs, Regions, disks::Disk, sickness::Si
 
 use crate::{
     Error, Result,
+    record::Violation,
     relay::{self, Relay},
 };
 
@@ -143,11 +144,11 @@ impl Testbed {
         self.layout.namespaces.then_some(self.layout.nodes + 3)
     }
 
-    /// Copies the logs of the nodes and the witness to a directory.
+    /// Copies the logs of the nodes and the witness to a directory. Returns a violation for each log with a panic.
     ///
     /// # Errors
     /// A log cannot be copied.
-    pub fn save_logs(&self, directory: &Path) -> Result<()> {
+    pub fn save_logs(&self, directory: &Path) -> Result<Vec<Violation>> {
         let regions = &self.regions;
         let nodes = (0..regions.count()).flat_map(|region| {
             let nodes = regions.nodes(region).iter();
@@ -156,10 +157,34 @@ impl Testbed {
         let witness = regions
             .witness()
             .map(|witness| ("witness.log".to_owned(), &witness.log));
+
+        let mut panics = Vec::new();
         for (name, log) in nodes.chain(witness).filter(|(_, log)| log.exists()) {
-            let path = directory.join(name);
-            std::fs::copy(log, &path).map_err(|error| Error::File { path, error })?;
+            let (bytes, path) = (std::fs::read(log).map_err(Error::file(log))?, directory.join(&name));
+            std::fs::write(&path, &bytes).map_err(Error::file(&path))?;
+            panics.extend(first_panic(&name, &String::from_utf8_lossy(&bytes)));
         }
-        Ok(())
+        Ok(panics)
+    }
+}
+
+/// A node survives the panic of a request's task, so only its log shows that.
+fn first_panic(name: &str, log: &str) -> Option<Violation> {
+    let line = log.lines().find(|line| line.contains(" panicked at "))?;
+    Some(Violation::new("no panic", format!("{name}: {line}")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn panic_in_a_log_violates_safety() {
+        let panic = "thread 'tokio-rt-worker' (7) panicked at api/server/src/lib.rs:1:1:";
+        assert_eq!(first_panic("node.log", "INFO the node runs\n"), None);
+        assert_eq!(
+            first_panic("node.log", &format!("INFO the node runs\n{panic}\nits message\n")),
+            Some(Violation::new("no panic", format!("node.log: {panic}")))
+        );
     }
 }

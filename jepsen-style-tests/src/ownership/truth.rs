@@ -118,7 +118,7 @@ impl StatusLog {
             let problems = checks.into_iter().filter_map(|check| check.err()).take(REPORTED_MAX);
             record
                 .violations
-                .extend(problems.map(|problem| Violation::new(rule, problem)));
+                .extend(problems.map(|problem| Violation::of_report(rule, problem)));
         }
         asked
     }

@@ -46,6 +46,7 @@ fn record_with(text: &'static str) -> Record {
             history: spans,
             ..Violation::new(text, text)
         }],
+        tolerates_reports: false,
         error: Some(text.into()),
     }
 }

@@ -40,6 +40,7 @@ fn registers_stay_linearizable_while_leaders_are_killed() {
         resizes: 0,
         nodes: 3,
         seed: 1,
+        tolerates_reports: false,
         out: Path::new(env!("CARGO_TARGET_TMPDIR")).join("registers"),
         environment: Vec::new(),
     };
