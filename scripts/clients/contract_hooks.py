@@ -51,6 +51,12 @@ def has_other_spelling(value: object, schema: Any, document: Any, is_text: bool)
     return is_other_spelling(value, schema, is_text)
 
 
+def is_blank(body: object) -> bool:
+    """Returns true if a body has only JSON's whitespace. A node reads that as a request without fields."""
+    sent = body.encode() if isinstance(body, str) else body
+    return isinstance(sent, bytes) and sent.isspace() and not sent.strip(b" \t\r\n")
+
+
 def filter_failure(context: object, failure: object, case: schemathesis.Case, response: Any) -> bool:
     """Drops the failure "accepted invalid data" if the request uses another documented spelling."""
     if not isinstance(failure, AcceptedNegativeData):
@@ -62,7 +68,8 @@ def filter_failure(context: object, failure: object, case: schemathesis.Case, re
     sent = parse_qs(urlsplit(response.request.url).query, keep_blank_values=True)
     sent |= {name: [unquote(str(value))] for name, value in (case.path_parameters or {}).items()}
     return not (
-        any(len(values) > 1 and len(set(values)) == 1 for values in sent.values())
+        is_blank(response.request.body)
+        or any(len(values) > 1 and len(set(values)) == 1 for values in sent.values())
         or has_other_spelling(sent, {"properties": parameters}, document, is_text=True)
         or has_other_spelling(case.body, body, document, is_text=False)
     )
