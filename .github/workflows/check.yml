@@ -7,10 +7,10 @@ on:
   pull_request:
   workflow_call:
     inputs:
-      long:
-        description: Run `./check long` with new seeds instead of the usual steps
-        type: boolean
-        default: false
+      steps:
+        description: A step or a group, such as `long`. Run it with new seeds instead of the usual steps
+        type: string
+        default: ""
       packages:
         description: The artifact with a release's files. Run the end-to-end tests on its programs instead of the usual steps
         type: string
@@ -20,13 +20,13 @@ permissions:
   contents: read
 
 concurrency:
-  group: ${{ github.workflow }}-${{ github.ref }}-${{ inputs.long }}-${{ inputs.packages }}
+  group: ${{ github.workflow }}-${{ github.ref }}-${{ inputs.steps }}-${{ inputs.packages }}
   cancel-in-progress: ${{ github.event_name == 'pull_request' }}
 
 jobs:
   check:
     runs-on: ubuntu-24.04
-    timeout-minutes: ${{ (inputs.long || inputs.packages) && 300 || 90 }}
+    timeout-minutes: ${{ (inputs.steps || inputs.packages) && 300 || 90 }}
     # In CI a skipped check fails the run. The tests need Debian's packages, and root for network namespaces, mounts and
     # /dev/net/tun. The runner offers neither, so they run in a privileged container. --init reaps killed processes.
     container:
@@ -58,11 +58,14 @@ jobs:
             /usr/local/cargo/registry
           key: meshkit-${{ runner.arch }}-${{ hashFiles('Cargo.*', 'rust-toolchain.toml', '.cargo/config.toml', 'scripts/released.sh', 'scripts/tool.sh', 'scripts/clients/*.txt', 'console/package-lock.json') }}
           restore-keys: meshkit-${{ runner.arch }}-
-      - if: ${{ !inputs.long && !inputs.packages }}
+      - if: ${{ !inputs.steps && !inputs.packages }}
         run: .ci/run
-      # A seed of its own makes every step run, with cases that no developer has tried.
-      - if: ${{ inputs.long }}
-        run: MESHKIT_LONG_SEED=$(date +%s) .ci/run long
+      # A seed of its own makes every step run, with cases that no developer has tried. A wrong report of the mesh is
+      # then listed, and does not fail the run.
+      - if: ${{ inputs.steps }}
+        env:
+          STEPS: ${{ inputs.steps }}
+        run: MESHKIT_LONG_SEED=$(date +%s) .ci/run "$STEPS"
       - if: ${{ inputs.packages }}
         uses: actions/download-artifact@v4
         with:

@@ -13,4 +13,4 @@ jobs:
   long:
     uses: ./.github/workflows/check.yml
     with:
-      long: true
+      steps: long

@@ -1,4 +1,4 @@
-# For a tag such as v0.3.0, runs the checks, builds the files of docs/operating/install.md, and tests their programs.
+# For a tag such as v0.6.0, runs the checks, builds the files of docs/operating/install.md, and tests their programs.
 # It attaches the files to the run, and publishes nothing.
 name: release
 
@@ -16,10 +16,15 @@ jobs:
   long:
     uses: ./.github/workflows/check.yml
     with:
-      long: true
+      steps: long
+
+  benchmarks:
+    uses: ./.github/workflows/check.yml
+    with:
+      steps: benchmarks
 
   package:
-    needs: [check, long]
+    needs: [check, long, benchmarks]
     runs-on: ubuntu-24.04
     timeout-minutes: 180
     # The programs must link to Debian 12's libraries, which the image has. Buildah needs the privileges.

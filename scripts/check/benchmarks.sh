@@ -1,6 +1,6 @@
 # shellcheck shell=bash
-# The long step that keeps the manual's benchmarks working. It runs each once at its smallest size, on the development
-# build, so it ignores their figures and their limits.
+# The step that keeps the manual's benchmarks working, which only a release runs. It runs each once at its smallest size,
+# on the development build, so it ignores their figures and their limits.
 
 # The arguments of meshkit-bench.
 BENCHMARKS=(

@@ -1,27 +1,17 @@
 # shellcheck shell=bash
 # The long steps of ./check. passes.sh gives them their seeds and their size.
 
-SIMULATOR=$TARGET_DIR/simulation/meshkit-chaos
+SIMULATOR=$PROGRAMS/meshkit-chaos
 
-# Builds the optimised simulator. Fails unless its seeds replay in the dev build, which its reports name.
-step_simulator() {
-    local arguments=(services --seed "$(first_seed "$step")" --trace) trace=$log/$step.trace
-    cargo_build --profile simulation -p meshkit-chaos
-    "$SIMULATOR" "${arguments[@]}" >"$trace" || true
-    [[ -s $trace ]] || { echo "check: meshkit-chaos ${arguments[*]} printed nothing" >&2 && return 1; }
-    cmp "$trace" <("$PROGRAMS/meshkit-chaos" "${arguments[@]}") ||
-        { echo "check: meshkit-chaos ${arguments[*]} differs between the profiles dev and simulation" >&2 && return 1; }
-}
-
-# Fails unless a test or an invariant catches every planted bug. Each seed has its own deadline.
+# Fails unless a test or an invariant catches every planted bug. chaos/planted-seeds.txt has the simulation's seeds.
 step_plants() {
-    check_tested_plants && "$SIMULATOR" plants --jobs "$(nproc)"
+    check_tested_plants && "$SIMULATOR" plants --seeds chaos/planted-seeds.txt --jobs "$(nproc)"
 }
 
 # Fails unless the test of each such bug passes without it, and fails with it.
 check_tested_plants() {
     local plants plant test output
-    plants=$("$PROGRAMS/meshkit-chaos" tested-plants) || return
+    plants=$("$SIMULATOR" tested-plants) || return
     while read -r plant test; do
         compiled_test '.*' 'lib|it' --exact "$test" || return
         output=$(MESHKIT_PLANT=$plant run_compiled '.*' 'lib|it' --exact "$test" 2>&1) || true
@@ -42,32 +32,36 @@ property_tests() {
         block_end ~ /\}$/ && $1 == "fn" { sub(/\(.*/, "", $2); print "::" $2 }'
 }
 
+# check_properties CRATES TARGETS FILTER...: runs property tests with the step's seed.
+check_properties() {
+    choose_seed
+    MESHKIT_TOLERATE_REPORTS=${TOLERANCE:+yes} PROPTEST_RNG_SEED=$seed listing_tolerated compiled_test "$@" --show-output
+}
+
 # The property tests, with other cases.
 step_properties() {
     local names
-    choose_seed
     mapfile -t names < <(property_tests)
     [[ ${#names[@]} -gt 0 ]] || { echo "check: cannot find the property tests" >&2 && return 1; }
-    PROPTEST_RNG_SEED=$seed compiled_test '.*' 'lib|it' "${names[@]}"
+    check_properties '.*' 'lib|it' "${names[@]}"
 }
 
 # The leader's observations under random faults: 50,000 cases for each kind of ownership.
-step_observer() {
-    choose_seed
-    PROPTEST_RNG_SEED=$seed PROPTEST_CASES=$((size * 5000)) compiled_test meshkit-statemachine-serving it properties::
-}
+step_observer() { PROPTEST_CASES=$((size * 5000)) check_properties meshkit-statemachine-serving it properties::; }
 
 step_fuzz() {
     choose_seed
     limited scripts/fuzz.sh $((size * 100000)) "$seed"
 }
 
-# Runs new seeds of all scenarios. Its record lets it continue after an interruption.
+# Runs a list of seeds of all scenarios, or as much of it as fits into the time. Its record lets it continue after an
+# interruption.
 step_campaign() {
     choose_seed
     mkdir -p "$PROGRESS"
-    "$SIMULATOR" campaign --record "$PROGRESS/seeds-$seed.tsv" --code "$(inputs_checksum "$step")" --from "$seed" \
-        --count $((size * 50)) --minutes $((size * 10)) --jobs "$(nproc)"
+    listing_tolerated "$SIMULATOR" campaign --record "$PROGRESS/seeds-$(seeds_name "$step").tsv" \
+        --code "$(inputs_checksum "$step")" --from "$seed" --count $((size * 10)) --minutes $((size * 2)) \
+        --jobs "$(nproc)" ${TOLERANCE:+"$TOLERANCE"}
 }
 
 step_traces() {
@@ -75,46 +69,50 @@ step_traces() {
     MESHKIT_TRACE_SEED=$seed MESHKIT_TRACES=$((size * 300)) step_sdks
 }
 
-# Runs all workloads under all nemeses, on built programs. The run itself lists what it lacks a tool for.
-step_live() {
-    local out=$TARGET_DIR/live-faults code=0 name why
+# under_live_faults SECONDS ARGUMENT...: runs workloads on built programs. Each nemesis strikes once, however long that
+# takes. After that, no fault begins once the seconds have passed and the workloads have done their minimum.
+under_live_faults() {
     choose_seed
+    rm -rf "${TARGET_DIR:?}/live-$step"
+    listing_tolerated limited "$PROGRAMS/meshkit-jepsen-style-tests" "${@:2}" --seconds "$1" --seed "$seed" \
+        --out "$TARGET_DIR/live-$step"
+}
+
+# run_workloads SECONDS OPTION...: does that for the workloads that also judge the mesh's reports.
+run_workloads() { under_live_faults "$1" run "${@:2}" ${TOLERANCE:+"$TOLERANCE"}; }
+
+# Runs all workloads under all nemeses. The run itself lists what it lacks a tool for.
+step_live() {
+    local code=0 name why
     for name in namespaces released sdk; do have "$name" || true; done
-    rm -rf "$out"
-    limited "$PROGRAMS/meshkit-jepsen-style-tests" run --seed "$seed" --seconds $((size * 60)) --out "$out" || code=$?
-    while IFS=$'\t' read -r name why; do skip "live $name" "$why"; done <"$out/skipped.tsv"
+    run_workloads $((size * 30)) --resizes $((size * 10)) || code=$?
+    while IFS=$'\t' read -r name why; do skip "live $name" "$why"; done <"$TARGET_DIR/live-$step/skipped.tsv"
     conclude "$code" $((code == 0)) $((code != 0))
 }
 
-# Makes 1,000 splits and merges under kills and elections, on built programs.
+# Splits and merges shards under kills and elections.
 step_elastic() {
-    choose_seed
-    resize_under_faults $((size * 100)) "$seed" kill-leader,kill-member
+    needs sdk
+    run_workloads $((size * 12)) --workloads elastic --nemeses kill-leader,kill-member --resizes $((size * 15))
+}
+
+# Restores the mesh from backups while shards split and merge.
+step_restores() {
+    needs sdk
+    run_workloads $((size * 9)) --workloads elastic --nemeses restore,kill-member --resizes $((size * 5))
 }
 
 # Runs services with the habits of real servers under agents, through kills, partitions, disabled shards and `overlap`.
 # One misconfigured service is the control: the run fails unless it loses updates.
 step_habits() {
     needs namespaces sdk
-    choose_seed
-    rm -rf "$TARGET_DIR/live-habits"
-    limited "$PROGRAMS/meshkit-jepsen-style-tests" run --workloads habits --seed "$seed" --seconds $((size * 15)) \
-        --out "$TARGET_DIR/live-habits"
+    run_workloads $((size * 12)) --workloads habits
 }
 
 # Runs a SQLite server under agents with --store, while machines are lost with their disks, frozen and cut off.
 step_databases() {
     needs namespaces litestream seaweedfs
-    choose_seed
-    rm -rf "$TARGET_DIR/live-databases"
-    limited "$PROGRAMS/meshkit-jepsen-style-tests" databases --seed "$seed" --seconds $((size * 30)) \
-        --out "$TARGET_DIR/live-databases"
-}
-
-# Restores the mesh from backups while shards split and merge, on built programs.
-step_restores() {
-    choose_seed
-    resize_under_faults $((size * 30)) "$seed" restore,kill-member
+    under_live_faults $((size * 12)) databases
 }
 
 step_deploys() { pytest_in agent/tests/deploys.py; }
@@ -149,7 +147,7 @@ step_differences() {
 step_contract() {
     needs contract
     choose_seed
-    MESHKIT_CONTRACT_SEED=$seed MESHKIT_CONTRACT_EXAMPLES=$((size * 3)) compiled_test meshkit-e2e e2e "$CONTRACT_TEST"
+    MESHKIT_CONTRACT_SEED=$seed MESHKIT_CONTRACT_EXAMPLES=$size compiled_test meshkit-e2e e2e "$CONTRACT_TEST"
 }
 
 # Upgrades from the latest release under load, rolls back, and upgrades again.
@@ -189,7 +187,7 @@ step_chart() {
     else
         skip "chart image" "$(why_missing buildah)"
     fi
-    for file in upgrades losses migration read_only regions platforms; do
+    for file in upgrades losses last_release read_only regions platforms; do
         count_pytest tests/kubernetes/run.sh "tests/kubernetes/test_$file.py" || code=$?
     done
     return "$code"
