@@ -277,7 +277,7 @@ impl Contacts {
         let answer = match link.conn(deadline).await {
             Ok(conn) => {
                 let sent = Instant::now();
-                // Revision 0 needs no wait, so the response is immediate. Every release supports this request.
+                // Revision 0 needs no wait, so the response is immediate.
                 let answer = conn
                     .request(Message::Checkup { revision: 0 }, Vec::new(), deadline)
                     .await;

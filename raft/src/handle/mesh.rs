@@ -54,7 +54,7 @@ impl Handle {
     /// As [`Handle::read`].
     pub async fn read_active(&self, deadline: Instant) -> Result<Result<View, Rejection>, Error> {
         self.check_running()?;
-        // Without a topology, the leader may run a release that does not know the gated request.
+        // Without a topology, no other cluster can be active, so the leader has nothing to check.
         if self.view().state().mesh.topology().is_none() {
             let view = self.read(Consistency::Linearizable, deadline).await?;
             if view.state().mesh.topology().is_none() {

@@ -85,15 +85,7 @@ pub(super) fn messages() -> Vec<Message> {
         Message::NotProposed { reason: "no".into() },
         Message::Failed { reason: "no".into() },
         Message::Checkup { revision: 300 },
-        Message::CheckedUp(Vitals {
-            wall_ms: 1000,
-            held_ms: 3,
-            digest: Some(Hash([7; 32])),
-            revision: 301,
-            free_bytes: None,
-            short: true,
-            corrupt: Some("row 1".into()),
-        }),
+        Message::CheckedUp(vitals()),
         Message::Join {
             secret: Secret(vec![1, 2]),
             endpoint: endpoint(),
@@ -120,6 +112,18 @@ pub(super) fn messages() -> Vec<Message> {
             seeded_at: 7,
         },
     ]
+}
+
+fn vitals() -> Vitals {
+    Vitals {
+        wall_ms: 1000,
+        held_ms: 3,
+        digest: Some(Hash([7; 32])),
+        revision: 301,
+        free_bytes: None,
+        short: true,
+        corrupt: Some("row 1".into()),
+    }
 }
 
 fn endpoint() -> crate::Endpoint {
@@ -201,7 +205,6 @@ fn version_1() {
 }
 
 pub(super) fn report_with_pace() -> Message {
-    let (vitals, _) = messages().into_iter().find_map(Message::into_report).unwrap();
     let pace = Pace {
         bottleneck: Bottleneck::Apply,
         late_ms: 3,
@@ -211,7 +214,7 @@ pub(super) fn report_with_pace() -> Message {
         is_outpaced: false,
         gave_way: true,
     };
-    Message::CheckedUpWithPace(vitals, pace)
+    Message::CheckedUpWithPace(vitals(), pace)
 }
 
 #[test]

@@ -103,15 +103,6 @@ impl RefusalCode {
             Self::OldKey => "old_key",
         }
     }
-
-    /// Maps the code to one that a node with this protocol version can decode.
-    pub(crate) fn for_version(self, version: u32) -> Self {
-        match self {
-            Self::NotAMember if version < 2 => Self::NotPinned,
-            Self::OldKey if version < 2 => Self::Expired,
-            code => code,
-        }
-    }
 }
 
 impl fmt::Display for RefusalCode {

@@ -35,11 +35,10 @@ impl IncarnationReport {
         vec![codec::encode(Format::Wire, &self).into()]
     }
 
-    /// Decodes the report. Older releases send none, which gives the default.
+    /// Decodes the report.
     pub(crate) fn from_parts(parts: &[Bytes]) -> Result<Self, Refusal> {
         let malformed = |why: String| (RefusalCode::Protocol, why);
         match parts {
-            [] => Ok(Self::default()),
             [part] => codec::decode(Format::Wire, part).map_err(|e| malformed(e.to_string())),
             _ => Err(malformed(format!("{} parts in a hello", parts.len()))),
         }

@@ -7,9 +7,6 @@ use crate::env::PeerIdentity;
 use crate::net::identity::{Refusal, RefusalCode};
 use crate::net::incarnation::NodeVerifier;
 
-/// The first feature level at which [`check_forwardable`] restricts members' proposals.
-const LEVEL: u32 = 3;
-
 impl NodeVerifier {
     /// Rejects a certificate whose key the cluster has recorded as replaced.
     pub(crate) fn check_key(&self, node: NodeId, presented: Option<&PeerIdentity>) -> Result<(), Refusal> {
@@ -28,16 +25,7 @@ impl NodeVerifier {
 ///
 /// # Errors
 /// The reason for the rejection.
-pub(crate) fn check_forwardable(
-    feature_level: u32,
-    node: NodeId,
-    presented: Option<MemberKey>,
-    entry: &Entry,
-) -> Result<(), String> {
-    // Below this level, members of the first release forward commands to begin sessions, and do not check this.
-    if feature_level < LEVEL && !matches!(entry, Entry::Batch(_) | Entry::Seed(_)) {
-        return Ok(());
-    }
+pub(crate) fn check_forwardable(node: NodeId, presented: Option<MemberKey>, entry: &Entry) -> Result<(), String> {
     let (subject, is_allowed) = match entry {
         Entry::Cluster(Command::RecordKey { node: owner, key, .. }) => {
             // The connection's certificate proves that the authority has signed the key.
@@ -69,7 +57,7 @@ mod tests {
     #[test]
     fn members_may_forward_own_reports_but_not_caller_commands() {
         let (node, stamp) = (NodeId(2), Stamp::default());
-        let may = |level, entry: &Entry| check_forwardable(level, node, None, entry).is_ok();
+        let may = |entry: &Entry| check_forwardable(node, None, entry).is_ok();
         let command = |command: MeshCommand| {
             let request = Request {
                 origin: Origin::default(),
@@ -112,14 +100,13 @@ mod tests {
             (Entry::Cluster(key(node, 5)), true),
             (Entry::Cluster(key(NodeId(3), 5)), false),
         ] {
-            assert_eq!(may(LEVEL, &entry), is_carried, "{entry:?}");
-            assert!(may(LEVEL - 1, &entry), "as released: {entry:?}");
+            assert_eq!(may(&entry), is_carried, "{entry:?}");
         }
         let shown = MemberKey {
             key: Hash([1; 32]),
             issued_s: 5,
         };
-        let report = |issued_s| check_forwardable(LEVEL, node, Some(shown), &Entry::Cluster(key(node, issued_s)));
+        let report = |issued_s| check_forwardable(node, Some(shown), &Entry::Cluster(key(node, issued_s)));
         assert!(report(5).is_ok());
         assert!(report(6).is_err(), "a date that no authority has signed");
     }

@@ -117,6 +117,7 @@ pub(crate) enum Message {
     Checkup {
         revision: u64,
     },
+    /// Never sent. It keeps the numbers of the later variants.
     CheckedUp(Vitals),
     /// Requests membership for the sender.
     Join {
@@ -156,15 +157,14 @@ pub(crate) enum Message {
         revision: u64,
         seeded_at: u64,
     },
-    /// Replaces [`Message::CheckedUp`] from version 3 on.
+    /// The response to a checkup.
     CheckedUpWithPace(Vitals, Pace),
 }
 
 impl Message {
-    /// Returns the content of a response to a checkup. A node of an earlier release reports no delays.
+    /// Returns the content of a response to a checkup.
     pub(crate) fn into_report(self) -> Option<(Vitals, Pace)> {
         match self {
-            Self::CheckedUp(vitals) => Some((vitals, Pace::default())),
             Self::CheckedUpWithPace(vitals, pace) => Some((vitals, pace)),
             _ => None,
         }

@@ -1,8 +1,7 @@
 //! Version negotiation of the node-to-node protocol.
 //!
 //! A hello offers a range: the lowest version in its message, the highest as the id of its frame. The welcome names the
-//! highest common version. Version 1 nodes send the id 0, compare the lowest version with theirs and echo the id, so
-//! they stay compatible.
+//! highest common version.
 
 use serde::{Deserialize, Serialize};
 
@@ -14,13 +13,7 @@ pub(crate) struct Versions {
 }
 
 /// The versions that this program supports.
-///
-/// | version | adds |
-/// |---|---|
-/// | 1 | every message up to `JoinRefused` |
-/// | 2 | `Unsupported` to `CheckupSeeded`; a second part in the welcome |
-/// | 3 | `CheckedUpWithPace` |
-pub(crate) const SUPPORTED: Versions = Versions { lowest: 1, highest: 3 };
+pub(crate) const SUPPORTED: Versions = Versions { lowest: 3, highest: 3 };
 
 impl Versions {
     /// Returns the range that a hello offers.
@@ -60,12 +53,13 @@ mod tests {
     fn highest_common_version_is_agreed_on() {
         let offered = Versions::offered;
         for (ours, theirs, agreed) in [
-            (SUPPORTED, offered(1, 0), Some(1)),
-            (SUPPORTED, offered(1, 2), Some(2)),
+            (SUPPORTED, offered(1, 0), None),
+            (SUPPORTED, offered(1, 2), None),
+            (SUPPORTED, offered(1, 3), Some(3)),
             (SUPPORTED, offered(1, 9), Some(3)),
             (SUPPORTED, offered(2, u64::MAX), Some(3)),
             (SUPPORTED, offered(4, 9), None),
-            (offered(2, 3), offered(1, 0), None),
+            (offered(3, 5), offered(4, 9), Some(5)),
         ] {
             assert_eq!(ours.negotiate(theirs), agreed, "{ours}, {theirs}");
             assert_eq!(theirs.negotiate(ours), agreed, "{theirs}, {ours}");

@@ -53,10 +53,8 @@ impl Server {
                     tracing::debug!(target: LOG_TARGET, %node, ?lane, why, "node connection closed");
                 }
             }
-            Ok(Ok(Err((refusal, version)))) => {
+            Ok(Ok(Err(refusal))) => {
                 self.record_refusal(&info, &refusal);
-                let (code, detail) = refusal;
-                let refusal = (code.for_version(version), detail);
                 timeout(self.limits.write_timeout, refuse(&mut stream, refusal))
                     .await
                     .ok();

@@ -35,10 +35,7 @@ impl Server {
         sender: Sender,
     ) -> Result<(), String> {
         let Sender {
-            node,
-            version,
-            is_challenged,
-            ..
+            node, is_challenged, ..
         } = sender;
         let mut has_proof = false;
         let (read, write) = tokio::io::split(stream);
@@ -81,17 +78,17 @@ impl Server {
                 .and_then(|()| check_sender(node, &frame.message))
                 .and_then(|()| self.check_membership(node, has_proof, &frame.message));
             if let Err(refusal) = verdict {
-                if refusal.0 == RefusalCode::NotAMember && version >= 2 && !is_challenged {
+                if refusal.0 == RefusalCode::NotAMember && !is_challenged {
                     // This node had no chain yet when it greeted the sender. It sends the challenge on the next
                     // connection.
                     return Err("the sender must prove its membership".into());
                 }
-                return Err(self.send_refusal(info, refusal, version, &outgoing).await);
+                return Err(self.send_refusal(info, refusal, &outgoing).await);
             }
             match frame.message {
                 Message::Vouch { sequence, proof } => match self.check_proof(node, sequence, proof) {
                     Ok(()) => has_proof = true,
-                    Err(refusal) => return Err(self.send_refusal(info, refusal, version, &outgoing).await),
+                    Err(refusal) => return Err(self.send_refusal(info, refusal, &outgoing).await),
                 },
                 _ => self.dispatch(frame, info, sender, &mut handlers, &outgoing).await?,
             }
@@ -107,13 +104,11 @@ impl Server {
         handlers: &mut Handlers,
         outgoing: &mpsc::Sender<Frame>,
     ) -> Result<(), String> {
-        let Sender {
-            node, lane, version, ..
-        } = sender;
+        let Sender { node, lane, .. } = sender;
         match (lane, frame.message) {
             (_, Message::Unsupported { message }) => {
                 tracing::debug!(target: LOG_TARGET, %node, message, "received a message of a later protocol version");
-                let response = Frame::new(frame.id, unsupported(message, version));
+                let response = Frame::new(frame.id, Message::Unsupported { message });
                 outgoing.send(response).await.map_err(|e| e.to_string())?;
             }
             // The append would block this connection, and so the checkups that name the cause.
@@ -160,12 +155,7 @@ impl Server {
                 let (server, outgoing) = (self.clone(), outgoing.clone());
                 let key = info.identity.as_ref().and_then(|identity| identity.key);
                 spawn(async move {
-                    let response = match server.handle_control((node, key), message, frame.parts).await {
-                        Message::CheckedUp(vitals) if version >= 3 => {
-                            Message::CheckedUpWithPace(vitals, server.timing.pace.get())
-                        }
-                        response => response,
-                    };
+                    let response = server.handle_control((node, key), message, frame.parts).await;
                     outgoing.send(Frame::new(frame.id, response)).await.ok();
                     drop(permit);
                 });
@@ -176,16 +166,10 @@ impl Server {
     }
 
     /// Sends a refusal on an established connection. Returns the reason to log.
-    async fn send_refusal(
-        &self,
-        info: &ConnInfo,
-        refusal: Refusal,
-        version: u32,
-        outgoing: &mpsc::Sender<Frame>,
-    ) -> String {
+    async fn send_refusal(&self, info: &ConnInfo, refusal: Refusal, outgoing: &mpsc::Sender<Frame>) -> String {
         self.record_refusal(info, &refusal);
         let (code, detail) = refusal;
-        let (code, reason) = (code.for_version(version), detail.clone());
+        let reason = detail.clone();
         let refused = Frame::new(0, Message::Refused { code, detail });
         outgoing.send_timeout(refused, self.limits.write_timeout).await.ok();
         // Give the writer a moment to send it.
@@ -202,16 +186,6 @@ impl Server {
             .ok();
         // Give the writer a moment to send the responses.
         tokio::time::sleep(ACCEPT_PAUSE).await;
-    }
-}
-
-/// Returns the response to an unknown message, in a form that the sender's version can decode.
-fn unsupported(message: u32, version: u32) -> Message {
-    match version {
-        0 | 1 => Message::Failed {
-            reason: format!("message {message} is not known to this release"),
-        },
-        _ => Message::Unsupported { message },
     }
 }
 

@@ -72,7 +72,8 @@ impl Server {
     }
 
     async fn checkup(&self, revision: u64, seeded_at: u64) -> Message {
-        Message::CheckedUp(self.prober.own_vitals(Revision(revision), seeded_at).await)
+        let vitals = self.prober.own_vitals(Revision(revision), seeded_at).await;
+        Message::CheckedUpWithPace(vitals, self.timing.pace.get())
     }
 
     async fn read_active(&self) -> Result<Message, String> {
@@ -97,8 +98,7 @@ impl Server {
     ) -> Result<Message, String> {
         let [entry] = <[Bytes; 1]>::try_from(parts).map_err(|_| "an entry must have exactly one part".to_owned())?;
         let entry = codec::decode(Format::Entry, &entry).map_err(|e| e.to_string())?;
-        let feature_level = self.publisher.view().state().mesh.feature_level();
-        if let Err(reason) = keys::check_forwardable(feature_level, node, key, &entry) {
+        if let Err(reason) = keys::check_forwardable(node, key, &entry) {
             tracing::warn!(target: LOG_TARGET, %node, reason, "forwarded proposal refused");
             return Ok(Message::NotProposed { reason });
         }

@@ -17,14 +17,9 @@ use crate::server::Server;
 pub(super) struct Sender {
     pub node: NodeId,
     pub lane: Lane,
-    /// The negotiated protocol version.
-    pub version: u32,
     /// True if the welcome challenged the sender to prove its membership.
     pub is_challenged: bool,
 }
-
-/// A refusal, and the protocol version in which to send it.
-pub(super) type VersionedRefusal = (Refusal, u32);
 
 impl Server {
     /// Reads the hello and authenticates its sender.
@@ -32,12 +27,12 @@ impl Server {
         &self,
         stream: &mut BoxStream,
         info: &ConnInfo,
-    ) -> std::io::Result<Result<Sender, VersionedRefusal>> {
+    ) -> std::io::Result<Result<Sender, Refusal>> {
         // Rejects a certificate that is not a node's before reading any data.
         let unexpired = self.check_not_expired(info);
         let node = match unexpired.and_then(|()| authenticate_node(&self.own, info.identity.as_ref())) {
             Ok(node) => node,
-            Err(refusal) => return Ok(Err((refusal, SUPPORTED.lowest))),
+            Err(refusal) => return Ok(Err(refusal)),
         };
         let Some(hello) = frame::read(stream, HELLO_BYTES_MAX).await? else {
             return Err(std::io::ErrorKind::UnexpectedEof.into());
@@ -46,9 +41,9 @@ impl Server {
         let key_check = self.verifier.check_key(node, info.identity.as_ref());
         let (lane, version) = match key_check.and_then(|()| self.check_hello(node, hello)) {
             Ok(agreed) => agreed,
-            Err(refusal) => return Ok(Err((refusal, Versions::offered(SUPPORTED.lowest, id).highest))),
+            Err(refusal) => return Ok(Err(refusal)),
         };
-        let challenge = (version >= 2).then(|| self.challenge_for(node)).flatten();
+        let challenge = self.challenge_for(node);
         let is_challenged = challenge.is_some();
         let mut parts = self.verifier.own.to_report().to_parts();
         parts.extend(challenge);
@@ -62,7 +57,6 @@ impl Server {
         Ok(Ok(Sender {
             node,
             lane,
-            version,
             is_challenged,
         }))
     }

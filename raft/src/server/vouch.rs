@@ -12,10 +12,6 @@ use crate::server::Server;
 /// Shared with the dialling side, so that one log filter covers both.
 const LOG_TARGET: &str = "meshkit_raft::net::vouch";
 
-/// The first feature level at which every member can provide the proof. Below it, members of the first release may
-/// lead.
-const LEVEL: u32 = 3;
-
 impl Server {
     /// Returns the challenge to include in the welcome, if the node is not a known member.
     pub(super) fn challenge_for(&self, node: NodeId) -> Option<Bytes> {
@@ -51,11 +47,9 @@ impl Server {
 
     /// Returns true if a node may lead, campaign and send snapshots without a proof.
     fn is_exempt_from_proof(&self, node: NodeId) -> bool {
-        let view = self.publisher.view();
-        let state = view.state();
         // A node with an empty chain cannot verify proofs. Its join token pins the nodes that it accepts.
-        let requires_proof = state.mesh.feature_level() >= LEVEL && state.cluster.audit_head().1 > 0;
-        !requires_proof || self.is_member(node)
+        let (_, sequence) = self.publisher.view().state().cluster.audit_head();
+        sequence == 0 || self.is_member(node)
     }
 
     /// Rejects members-only messages from a node that is neither a known member nor has proved its membership.

@@ -22,6 +22,7 @@ use serde::Serialize;
 use serde_json::json;
 use statemachine::{
     ClusterId, Conditions, Entry, Origin, PromoteCluster, Request, Stamp,
+    cluster::Incarnation,
     codec::{self, Format},
 };
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -56,6 +57,9 @@ async fn answer(from: &mut (impl AsyncReadExt + Unpin)) -> NodeResponse {
     Some((codec::variant(Format::Wire, message).unwrap(), text))
 }
 
+/// The version of the protocol between nodes.
+const PROTOCOL: u32 = 3;
+
 const WELCOME: u32 = 1;
 const REFUSED: u32 = 2;
 /// A request that changes nothing.
@@ -76,16 +80,18 @@ fn say(
     let raft = &mesh.node(to).unwrap().raft;
     let hello = (
         0_u32,
-        1_u32,
+        PROTOCOL,
         &mesh.info().mesh,
         &mesh.info().clusters[0].id,
         from,
         to,
         u32::from(lane),
     );
+    // The sender's data directory is unknown, and not new.
+    let directory = codec::encode(Format::Wire, &(Incarnation::default(), false));
     runtime().block_on(async {
         let mut stream = tls.connect(raft, b"meshkit-raft/1").await.unwrap();
-        stream.write_all(&frame(0, &hello, None)).await.unwrap();
+        stream.write_all(&frame(0, &hello, Some(directory))).await.unwrap();
         let greeted = answer(&mut stream).await;
         if greeted.as_ref().is_none_or(|(variant, _)| *variant != WELCOME) {
             return (greeted, None);

@@ -16,6 +16,7 @@ use harness::{
 };
 use serde::{Deserialize, Serialize};
 use serde_json::json;
+use statemachine::cluster::Incarnation;
 use statemachine::codec::{self, Format};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
@@ -76,7 +77,7 @@ enum HelloResult {
 /// Sends a hello to a node's Raft port.
 fn send_hello(mesh: &Mesh, at: u64, identity: Option<&(Vec<u8>, Vec<u8>)>, from: u64, to: u64) -> HelloResult {
     let hello = Message::Hello {
-        protocol: 1,
+        protocol: 3,
         mesh: mesh.info().mesh.clone(),
         cluster: mesh.info().clusters[0].id.clone(),
         from,
@@ -84,12 +85,16 @@ fn send_hello(mesh: &Mesh, at: u64, identity: Option<&(Vec<u8>, Vec<u8>)>, from:
         lane: Lane::Append,
     };
     let message = codec::encode(Format::Wire, &hello);
+    // The sender's data directory is unknown, and not new.
+    let directory = codec::encode(Format::Wire, &(Incarnation::default(), false));
     let mut frame = Vec::new();
     let length = |bytes: usize| u32::try_from(bytes).unwrap().to_be_bytes();
-    frame.extend_from_slice(&length(8 + 4 + message.len()));
+    frame.extend_from_slice(&length(8 + 4 + message.len() + 4 + directory.len()));
     frame.extend_from_slice(&1_u64.to_be_bytes());
-    frame.extend_from_slice(&length(message.len()));
-    frame.extend_from_slice(&message);
+    for part in [message, directory] {
+        frame.extend_from_slice(&length(part.len()));
+        frame.extend_from_slice(&part);
+    }
     let tls = Tls::new(
         &std::fs::read(&mesh.info().ca).unwrap(),
         identity.map(|(cert, key)| (cert.as_slice(), key.as_slice())),

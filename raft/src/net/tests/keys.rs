@@ -45,11 +45,10 @@ async fn replaced_key_is_refused_on_new_and_open_connections() {
         Err(NetError::Refused { code, .. }) => assert_eq!(code, RefusalCode::OldKey),
         other => panic!("{other:?}"),
     }
-    // The first release does not know this code.
     match say(&world.network, Some(NODE_2), hello("m1", "c1", 2, 1)).await {
         Some(Message::Refused { code, detail }) => {
             assert!(
-                code == RefusalCode::Expired && detail.contains("was replaced"),
+                code == RefusalCode::OldKey && detail.contains("was replaced"),
                 "{detail}"
             );
         }

@@ -7,7 +7,9 @@ use crate::RefusalCode;
 use crate::env::{Purpose, Target};
 use crate::net::NetError;
 use crate::net::frame::{self, Frame, HELLO_BYTES_MAX};
+use crate::net::incarnation::IncarnationReport;
 use crate::net::message::{Lane, Message};
+use crate::net::version::SUPPORTED;
 use crate::testing::{Network, config, endpoint};
 use crate::types::{LogIdRow, VoteRow};
 
@@ -16,7 +18,7 @@ pub(super) const NODE_2: &str = "spiffe://m1/cluster/c1/node/2";
 /// Builds a hello.
 pub(super) fn hello(mesh: &str, cluster: &str, from: u64, to: u64) -> Message {
     Message::Hello {
-        protocol: 1,
+        protocol: SUPPORTED.highest,
         mesh: mesh.into(),
         cluster: cluster.into(),
         from,
@@ -34,8 +36,12 @@ pub(super) async fn say(network: &Network, uri: Option<&str>, message: Message) 
         purpose: Purpose::Raft,
     };
     let (mut stream, _) = network.dialer(uri).dial(&target).await.unwrap();
+    let first = Frame {
+        parts: IncarnationReport::default().to_parts(),
+        ..Frame::new(1, message)
+    };
     // A sender with a bad certificate is refused before any read, so the write may fail.
-    if frame::write(&mut stream, &Frame::new(1, message)).await.is_ok() {
+    if frame::write(&mut stream, &first).await.is_ok() {
         stream.flush().await.ok();
     }
     let answer = tokio::time::timeout(SOON, frame::read(&mut stream, HELLO_BYTES_MAX))
@@ -99,7 +105,12 @@ async fn invalid_hello_is_refused_with_matching_code() {
     }
     // Control case: a valid hello is accepted, so each case above fails for its own defect.
     let welcome = say(&world.network, Some(NODE_2), hello("m1", "c1", 2, 1)).await;
-    assert_eq!(welcome, Some(Message::Welcome { protocol: 1 }));
+    assert_eq!(
+        welcome,
+        Some(Message::Welcome {
+            protocol: SUPPORTED.highest
+        })
+    );
     world.propose(register(1)).await;
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use statemachine::cluster::{self, Incarnation, NodeFacts};
-use statemachine::{Hash, NodeId, Stamp};
+use statemachine::{FEATURE_LEVEL, Hash, NodeId, Stamp};
 
 use super::senders::spoken_for;
 use super::{Line, World, cluster, register, soon, until};
@@ -56,7 +56,13 @@ async fn refused(line: &Line, message: Message) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_certified_node_that_was_never_invited_cannot_write_the_log() {
-    let world = world_at(3, 1).await;
+    // The lowest level that a release has stored, and the highest.
+    for feature_level in [2, FEATURE_LEVEL] {
+        assert_stranger_is_refused(&world_at(feature_level, 1).await).await;
+    }
+}
+
+async fn assert_stranger_is_refused(world: &World) {
     let node = &world.nodes[&1];
     let before = node.status();
     for (lane, message) in leading(9, before.term + 50) {
@@ -73,15 +79,6 @@ async fn a_certified_node_that_was_never_invited_cannot_write_the_log() {
     let after = node.status();
     assert_eq!((after.term, after.role), (before.term, before.role), "nothing changed");
     world.propose(register(1)).await;
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn unknown_nodes_are_accepted_below_feature_level_3() {
-    let world = world_at(2, 1).await;
-    let term = world.nodes[&1].status().term;
-    let (lane, ask) = leading(9, term).remove(3);
-    let answer = world.speak(9, 1, lane).ask(ask, Vec::new()).await;
-    std::assert_matches!(answer, Ok(Message::Voted { .. }));
 }
 
 impl World {
@@ -114,7 +111,7 @@ impl World {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn returning_follower_accepts_leader_added_while_it_was_down() {
-    let mut world = world_at(3, 3).await;
+    let mut world = world_at(FEATURE_LEVEL, 3).await;
     let old = world.leader().await.node().0;
     let away = world.besides(&world.leader().await)[0];
     world.stop(away).await;
@@ -134,7 +131,7 @@ async fn returning_follower_accepts_leader_added_while_it_was_down() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_comes_back_after_all_others_were_replaced() {
-    let mut world = world_at(3, 3).await;
+    let mut world = world_at(FEATURE_LEVEL, 3).await;
     let leader = world.leader().await;
     let (old, followers) = (leader.node().0, world.besides(&leader));
     drop(leader);

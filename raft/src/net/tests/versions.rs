@@ -1,10 +1,11 @@
-//! Tests compatibility with the first release, which supports only version 1, and with a future one.
+//! Tests the choice of a protocol version, and the messages of a future release.
 
 use bytes::{BufMut, BytesMut};
 use statemachine::codec::{self, Format};
 use tokio::io::AsyncWriteExt;
 
 use super::{Line, World, soon};
+use crate::RefusalCode;
 use crate::env::{BoxStream, Purpose, Target};
 use crate::net::frame::{self, Frame, HELLO_BYTES_MAX};
 use crate::net::incarnation::IncarnationReport;
@@ -47,31 +48,48 @@ async fn exchange(stream: &mut BoxStream, frame: Frame) -> Frame {
     frame::read(stream, HELLO_BYTES_MAX).await.unwrap().unwrap()
 }
 
+/// Greets node 1 with a range of versions. Returns the connection and the response.
+async fn greet(world: &World, lowest: u32, highest: u64) -> (BoxStream, Frame) {
+    let target = Target {
+        node: None,
+        address: endpoint(1).raft,
+        purpose: Purpose::Raft,
+    };
+    let (mut stream, _) = world.network.dialer(Some(&uri(2))).dial(&target).await.unwrap();
+    let hello = Frame {
+        parts: IncarnationReport::default().to_parts(),
+        ..Frame::new(highest, hello(lowest))
+    };
+    let response = exchange(&mut stream, hello).await;
+    (stream, response)
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_versions_are_accepted_and_unknown_messages_get_an_error() {
+async fn node_without_a_common_version_is_refused() {
     let world = World::start(1, config()).await;
-    // The lowest and highest offered version, and the negotiated one.
-    for (lowest, highest, agreed) in [(1, 0, 1), (1, 2, 2), (1, 9, 3)] {
-        let target = Target {
-            node: None,
-            address: endpoint(1).raft,
-            purpose: Purpose::Raft,
+    for (lowest, highest) in [(1, 0), (1, 2), (4, 9)] {
+        let (_, response) = greet(&world, lowest, highest).await;
+        let Message::Refused { code, detail } = response.message else {
+            panic!("{response:?}");
         };
-        let (mut stream, _) = world.network.dialer(Some(&uri(2))).dial(&target).await.unwrap();
-        let welcome = exchange(&mut stream, Frame::new(highest, hello(lowest))).await;
-        assert_eq!(welcome.message, Message::Welcome { protocol: agreed }, "{highest}");
+        assert_eq!(code, RefusalCode::Protocol);
+        assert!(detail.contains("this node supports version 3"), "{detail}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn common_version_is_accepted_and_unknown_messages_get_an_error() {
+    let world = World::start(1, config()).await;
+    // The ranges of release 0.5.0, of this one, and of a future one.
+    for (lowest, highest) in [(1, 3), (3, 3), (3, 9)] {
+        let (mut stream, welcome) = greet(&world, lowest, highest).await;
+        assert_eq!(welcome.message, Message::Welcome { protocol: 3 }, "{highest}");
         assert_eq!(welcome.id, highest, "sent back as it came");
-        // The first release reads one part, the life of the data directory, and refuses more.
-        assert!(agreed > 1 || welcome.parts.len() == 1);
         assert!(IncarnationReport::from_parts(&welcome.parts[..1]).is_ok());
         write_later(&mut stream, 41).await;
         let answer = frame::read(&mut stream, HELLO_BYTES_MAX).await.unwrap().unwrap();
         assert_eq!(answer.id, 41);
-        match answer.message {
-            Message::Failed { reason } if agreed == 1 => assert!(reason.contains("message 200"), "{reason}"),
-            Message::Unsupported { message } if agreed >= 2 => assert_eq!(message, LATER),
-            other => panic!("{other:?}"),
-        }
+        assert_eq!(answer.message, Message::Unsupported { message: LATER });
         // The connection stays open.
         let answer = exchange(&mut stream, Frame::new(42, Message::ReadIndex)).await;
         assert_eq!(answer.id, 42);
@@ -79,8 +97,8 @@ async fn all_versions_are_accepted_and_unknown_messages_get_an_error() {
     }
 }
 
-/// Listens as node 2 of a release that knows the versions up to `highest`.
-fn serve(network: &Network, highest: u32) -> tokio::task::JoinHandle<()> {
+/// Listens as node 2 of a future release, whose first response is unknown to this one.
+fn serve(network: &Network) -> tokio::task::JoinHandle<()> {
     let mut listen = network.listen(&endpoint(2).raft, &uri(2));
     tokio::spawn(async move {
         let (mut stream, _) = listen.accept().await.unwrap();
@@ -88,19 +106,16 @@ fn serve(network: &Network, highest: u32) -> tokio::task::JoinHandle<()> {
         let Message::Hello { protocol, .. } = hello.message else {
             panic!("{hello:?}");
         };
-        // The first release checks only these.
-        assert_eq!((protocol, hello.parts.len()), (1, 1));
+        assert_eq!((protocol, hello.id, hello.parts.len()), (3, 3, 1));
         let welcome = Frame {
             id: hello.id,
-            message: Message::Welcome {
-                protocol: highest.min(hello.id as u32),
-            },
+            message: Message::Welcome { protocol },
             parts: IncarnationReport::default().to_parts(),
         };
         frame::write(&mut stream, &welcome).await.unwrap();
         stream.flush().await.unwrap();
         while let Ok(Some(request)) = frame::read(&mut stream, HELLO_BYTES_MAX).await {
-            if highest > 1 && request.id == 1 {
+            if request.id == 1 {
                 write_later(&mut stream, request.id).await;
                 continue;
             }
@@ -112,17 +127,14 @@ fn serve(network: &Network, highest: u32) -> tokio::task::JoinHandle<()> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn released_and_later_nodes_are_dialled() {
-    for highest in [1, 9] {
-        let network = Network::default();
-        let _serving = serve(&network, highest);
-        let line = Line::new(&network, 1, 2, &endpoint(2), Lane::Control);
-        if highest > 1 {
-            let answer = line.ask(Message::ReadIndex, Vec::new()).await.unwrap();
-            assert_eq!(answer, Message::Unsupported { message: LATER });
-        }
-        let conn = line.0.conn(soon()).await.unwrap();
-        let answer = conn.request(Message::ReadIndex, Vec::new(), soon()).await.unwrap();
-        assert_eq!(answer, Message::ReadIndexIs { index: 7 });
-    }
+async fn later_node_is_dialled() {
+    let network = Network::default();
+    let _serving = serve(&network);
+    let line = Line::new(&network, 1, 2, &endpoint(2), Lane::Control);
+    let answer = line.ask(Message::ReadIndex, Vec::new()).await.unwrap();
+    assert_eq!(answer, Message::Unsupported { message: LATER });
+
+    let conn = line.0.conn(soon()).await.unwrap();
+    let answer = conn.request(Message::ReadIndex, Vec::new(), soon()).await.unwrap();
+    assert_eq!(answer, Message::ReadIndexIs { index: 7 });
 }
