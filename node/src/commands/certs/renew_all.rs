@@ -25,8 +25,6 @@ use crate::running::tls::{RenewerDial, expiry};
 const DEFAULT_PORT: u16 = 7401;
 /// Maximum number of addresses that one run calls.
 const ADDRESSES_MAX: usize = 1_024;
-const OLD_RELEASE: &str =
-    "its release cannot be renewed over the network: upgrade it, or use `meshkit-node certs renew`";
 
 /// Arguments of `certs renew-all`.
 #[derive(Debug, clap::Args)]
@@ -97,8 +95,7 @@ async fn renew(dial: &RenewerDial, ca: &Authority, found: &FoundHosts, host: &Ho
     let chain = api_input::pem::certificates(certificate.as_bytes()).map_err(|problem| problem.to_string())?;
     let expires_s = expiry::not_after(chain.first().ok_or("the CA signed nothing")?)?.as_secs();
 
-    let answer = call(dial, &host.address, &Request::Install { certificate }).await?;
-    answer.report.ok_or(OLD_RELEASE)?;
+    call(dial, &host.address, &Request::Install { certificate }).await?;
 
     if expires_s + 3_600 < clock::wall().as_secs() + u64::from(days) * 86_400 {
         eprintln!(
@@ -116,7 +113,7 @@ async fn renew(dial: &RenewerDial, ca: &Authority, found: &FoundHosts, host: &Ho
 async fn record_witness(dial: &RenewerDial, found: &FoundHosts, expires_s: u64) -> Result<(), String> {
     for node in found.hosts.values().filter(|host| host.cluster().is_some()) {
         let answer = call(dial, &node.address, &Request::RecordWitness { expires_s }).await;
-        if answer.is_ok_and(|answer| answer.report.is_some()) {
+        if answer.is_ok() {
             return Ok(());
         }
     }
@@ -128,8 +125,7 @@ struct Host {
     address: String,
     identity: Identity,
     leaf: CertificateDer<'static>,
-    /// `None` if its release makes no reports.
-    report: Option<Report>,
+    report: Report,
 }
 
 impl Host {
@@ -193,7 +189,7 @@ impl FoundHosts {
     fn reports(&self) -> impl Iterator<Item = (&str, &Report)> {
         self.hosts
             .values()
-            .filter_map(|host| host.cluster().zip(host.report.as_ref()))
+            .filter_map(|host| Some((host.cluster()?, &host.report)))
     }
 
     /// Returns the hosts and whole clusters that should exist but did not answer, each with the reason.

@@ -115,7 +115,7 @@ impl HostCredentials {
 }
 
 /// Returns the kind of a host's own certificate.
-pub(super) const fn certificate_kind(host: &Identity) -> &'static str {
+const fn certificate_kind(host: &Identity) -> &'static str {
     match host {
         Identity::Witness { .. } => Credential::WITNESS,
         _ => Credential::NODE,

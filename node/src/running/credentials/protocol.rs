@@ -81,8 +81,8 @@ impl Report {
     }
 }
 
-/// Makes one call on a new connection. Returns `None` if the host runs a release without this call.
-pub async fn call(stream: BoxStream, request: &Request) -> Result<Option<Report>, String> {
+/// Makes one call on a new connection.
+pub async fn call(stream: BoxStream, request: &Request) -> Result<Report, String> {
     let handshake = http2::handshake(TokioExecutor::new(), TokioIo::new(stream)).await;
     let (mut sender, connection) = handshake.map_err(|error| describe(&error))?;
     let _connection = AbortOnDropHandle::new(tokio::spawn(connection));
@@ -96,7 +96,6 @@ pub async fn call(stream: BoxStream, request: &Request) -> Result<Option<Report>
 
     match head.status {
         StatusCode::OK => serde_json::from_slice(&body).map_err(|error| format!("its report is malformed: {error}")),
-        StatusCode::NOT_FOUND => Ok(None),
         status => Err(reason_in(&body).unwrap_or_else(|| format!("it responds with HTTP {status}"))),
     }
 }

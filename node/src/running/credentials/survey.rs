@@ -5,13 +5,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use api_server::ports::{Credential, Inventory};
+use api_server::ports::Inventory;
 use futures::future::join_all;
 use parking_lot::Mutex;
-use raft::env::{Dial, PeerIdentity, Purpose, Target};
+use raft::env::{Dial, Purpose, Target};
 use tokio::time::timeout;
 
-use super::host::certificate_kind;
 use super::protocol::{self, CALL_TIMEOUT, Report, Request};
 use crate::certs::identity::Identity;
 
@@ -77,13 +76,11 @@ impl Survey {
             purpose: Purpose::Link,
         };
         let (stream, info) = self.dial.dial(&target).await.ok()?;
-        let certificate = info.identity?;
-        let host = Identity::parse(&certificate.uri)?;
+        let host = Identity::parse(&info.identity?.uri)?;
 
         let report = protocol::call(stream, &Request::Report).await;
         let report = report.inspect_err(|why| tracing::debug!(address, %why, "a host did not list its credentials"));
-        let report = report.ok()?.or_else(|| report_from_handshake(&host, &certificate))?;
-        Some((host, report))
+        Some((host, report.ok()?))
     }
 
     pub(super) fn forget(&self) {
@@ -95,17 +92,4 @@ impl Survey {
             inventory.extend(&list.inventory);
         }
     }
-}
-
-/// Returns all that is known of a host whose release makes no reports.
-fn report_from_handshake(host: &Identity, certificate: &PeerIdentity) -> Option<Report> {
-    let own = Credential::of_host(
-        certificate_kind(host),
-        &host.host_name(),
-        certificate.issued_s?,
-        certificate.not_after_s?,
-    );
-    let mut report = Report::default();
-    report.inventory.credentials.push(own);
-    Some(report)
 }

@@ -235,9 +235,6 @@ where
         Code::Unauthenticated | Code::PermissionDenied => {
             Err(LinkError::Refused(format!("{address} refuses this node: {reason}")))
         }
-        Code::Unimplemented | Code::NotFound => {
-            Err(refused(address, "it runs a release without replication. Upgrade it"))
-        }
         _ => Err(unreachable(address, &reason)),
     }
 }

@@ -4,7 +4,6 @@
 //! [`History::finds_plants`] tests the checker. It plants bugs in a watcher's events, and each must be found.
 
 mod plants;
-mod released;
 #[cfg(test)]
 mod tests;
 
@@ -183,8 +182,6 @@ pub struct History {
     units: BTreeMap<u64, Unit>,
     /// The last known revision, even if it changed no record.
     head: u64,
-    /// The revision of the last upgrade. Only before it can a node run an earlier release.
-    upgraded_at: u64,
 }
 
 impl History {
@@ -212,9 +209,6 @@ impl History {
     /// Appends the next record of the trail.
     pub fn push(&mut self, record: &AuditRecord) {
         self.head = record.revision;
-        if record.action == "upgrade.finalize" {
-            self.upgraded_at = record.revision;
-        }
         self.units
             .extend(Unit::of_audit(record).map(|unit| (unit.revision, unit)));
     }
@@ -431,9 +425,6 @@ impl Reader<'_> {
             .map(|token| token.mesh_epoch)
             .max();
         tokens(&mut due).for_each(|token| token.mesh_epoch = epoch.unwrap_or_default());
-        if revision < self.history.upgraded_at {
-            released::drop_additions(&mut shown, &mut due);
-        }
         if shown != due {
             let differs = |key: &&Key| shown.get(*key) != due.get(*key);
             let wrong: Vec<_> = shown.keys().chain(due.keys()).filter(differs).take(5).collect();
@@ -452,8 +443,6 @@ impl Reader<'_> {
             return Err(Mismatch::new("unique", format!("revision {revision} after {at}")));
         }
         let next = self.history.after(at).next();
-        let is_released_form = |next: &&Unit| revision < self.history.upgraded_at && released::form_of(next) == *unit;
-        let unit = next.filter(is_released_form).unwrap_or(unit);
         match next {
             Some(next) if next.revision < revision => {
                 let problem = format!("revision {} is missing before {revision}", next.revision);

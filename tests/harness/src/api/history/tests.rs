@@ -148,30 +148,3 @@ fn peer(id: &str, revision: u64) -> Record {
         record: Some(v1::audit_record::record::Record::Peer(peer)),
     }
 }
-
-#[test]
-fn new_field_may_be_missing_only_before_the_upgrade() {
-    let [released, current] = [false, true].map(|stopped| AuditRecord {
-        revision: 1,
-        changes: vec![v1::audit_record::Change {
-            after: Some(Record {
-                record: Some(v1::audit_record::record::Record::Peer(v1::Peer {
-                    stopped,
-                    ..Default::default()
-                })),
-            }),
-            kind: "peer".to_owned(),
-            ..Default::default()
-        }],
-        ..Default::default()
-    });
-    let told = [
-        WatchEvent::Begun(0),
-        WatchEvent::Unit(Unit::of_audit(&released).unwrap()),
-    ];
-    let mut history = History::default();
-    history.push(&current);
-    assert_eq!(history.check(&told, 1).unwrap_err().guarantee, "exact");
-    history.upgraded_at = 2;
-    assert_eq!(history.check(&told, 1), Ok(history.at(1)));
-}
