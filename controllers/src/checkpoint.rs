@@ -84,9 +84,7 @@ impl Controller for Checkpoint {
                 return Ok(PassOutcome::Again(Duration::from_secs(10)));
             }
         };
-        if mesh.feature_level() >= CheckpointAudit::CHAIN_LEVEL {
-            certificate.extend(intermediates);
-        }
+        certificate.extend(intermediates);
         let command = CheckpointAudit {
             revision: head,
             hash: mesh.chain(),

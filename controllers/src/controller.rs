@@ -38,6 +38,12 @@ pub(crate) trait Controller: Send + 'static {
         false
     }
 
+    /// Returns true if the loop also runs while the mesh's feature level is too low to serve, because raising it needs
+    /// this loop. The others may rely on every feature of [`statemachine::FEATURE_LEVEL_MIN`].
+    fn runs_below_minimum_level(&self) -> bool {
+        false
+    }
+
     /// Reads the state and proposes the next steps. Must be idempotent and cancel-safe.
     fn pass(&mut self, node: &Node) -> impl Future<Output = Result<PassOutcome, Error>> + Send;
 }

@@ -29,6 +29,10 @@ impl Controller for Describe {
         true
     }
 
+    fn runs_below_minimum_level(&self) -> bool {
+        true
+    }
+
     async fn pass(&mut self, node: &Node) -> Result<PassOutcome, Error> {
         let view = node.handle.view();
         let cluster = &view.state().cluster;

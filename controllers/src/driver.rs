@@ -21,8 +21,9 @@ use crate::{
     keys::Keys,
     loads::LoadTracker,
     local_alarms::LocalAlarms,
+    minimum_level::MinimumLevel,
     namespaces::Namespaces,
-    ports::Signer,
+    ports::{ClusterLevels, Signer},
     presence::{HeartbeatTracker, Presence},
     rebalancer::{Rebalancer, RebalancerHandle},
     refusals::RefusalLog,
@@ -44,6 +45,8 @@ pub struct Config {
     pub cluster: statemachine::ClusterId,
     /// This node's facts.
     pub facts: NodeFacts,
+    /// The feature levels of the other clusters.
+    pub cluster_levels: ClusterLevels,
     /// The schedule for signing the audit chain.
     pub checkpoints: Schedule,
     /// Interval between the leader's checkups of the members.
@@ -242,6 +245,7 @@ async fn drive(node: Node, config: Config, board: StatusBoard, shared: SharedSta
         cluster: config.cluster.clone(),
         facts: config.facts.clone(),
     });
+    own.spawn(MinimumLevel::new(config.cluster_levels.clone()));
     own.spawn(config.refusals.clone().controller());
     own.spawn(LocalAlarms::default());
     own.spawn(Keys::new(config.signer.clone()));
@@ -288,6 +292,12 @@ fn start_mesh_loops(group: &mut Group, config: &Config, shared: &SharedState) {
     group.spawn(Checkpoint::new(config.checkpoints, config.signer.clone()));
 }
 
+/// Returns true if a controller must skip its passes in this state.
+fn is_paused(controller: &impl Controller, view: &raft::View) -> bool {
+    (view.state().mesh.is_frozen() && !controller.runs_while_frozen())
+        || (view.is_below_minimum_level() && !controller.runs_below_minimum_level())
+}
+
 /// Runs one controller: a pass, then a sleep until the state changes or the period ends.
 async fn run<C: Controller>(mut controller: C, node: Node, board: StatusBoard, stop: CancellationToken) {
     let name = controller.name();
@@ -297,7 +307,7 @@ async fn run<C: Controller>(mut controller: C, node: Node, board: StatusBoard, s
     let mut gap = PASS_BACKOFF.first;
     loop {
         views.borrow_and_update();
-        let is_paused = !controller.runs_while_frozen() && node.handle.view().state().mesh.is_frozen();
+        let is_paused = is_paused(&controller, &node.handle.view());
         let pass = async {
             if is_paused {
                 Ok(PassOutcome::Idle)

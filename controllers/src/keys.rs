@@ -14,8 +14,6 @@ use crate::{
     ports::Signer,
 };
 
-/// The first feature level at which the cluster records keys.
-const FEATURE_LEVEL_MIN: u32 = 3;
 /// Time for which connections made with the previous certificate may still carry requests.
 const SETTLE: Duration = Duration::from_secs(5);
 
@@ -74,7 +72,7 @@ impl Controller for Keys {
         let left = self.settles_in(key, node);
         let view = node.handle.view();
         let state = view.state();
-        if state.mesh.feature_level() < FEATURE_LEVEL_MIN || state.cluster.is_removed(own) {
+        if state.cluster.is_removed(own) {
             return Ok(PassOutcome::Idle);
         }
         if let Some(known) = state.cluster.key(own) {

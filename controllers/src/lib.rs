@@ -18,6 +18,7 @@ mod joins;
 mod keys;
 mod loads;
 mod local_alarms;
+mod minimum_level;
 mod namespaces;
 mod ports;
 mod presence;
@@ -34,7 +35,7 @@ pub use self::{
     checkup::MemberMeasurement,
     driver::{Config, LoopStatus, Running, start},
     loads::{CurrentLoads, LoadTracker},
-    ports::{Signed, Signer, SignerError},
+    ports::{ClusterLevels, Signed, Signer, SignerError},
     presence::{HeartbeatResponse, HeartbeatTracker},
     rebalancer::RebalancerHandle,
     refusals::RefusalLog,

@@ -1,6 +1,11 @@
 //! Interfaces that the node provides to the controllers.
 
-use statemachine::cluster::MemberKey;
+use std::sync::Arc;
+
+use statemachine::{ClusterId, cluster::MemberKey};
+
+/// Returns the highest feature level that each other cluster supports, if it is in contact with this node.
+pub type ClusterLevels = Arc<dyn Fn() -> Vec<(ClusterId, u32)> + Send + Sync>;
 
 /// A signing failure.
 #[derive(Debug, Clone, thiserror::Error)]

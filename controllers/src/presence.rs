@@ -165,7 +165,7 @@ impl Controller for Presence {
             false => node.handle.confirm_leadership(node.deadline()).await?,
         };
         let mesh = &view.state().mesh;
-        if mesh.feature_level() < 2 {
+        if mesh.mesh().is_none() {
             return Ok(PassOutcome::Idle);
         }
         self.is_current = false;

@@ -72,7 +72,7 @@ impl Controller for Retention {
 /// Returns the next step, if one is due. Reads at most a few dozen history rows.
 fn next_compaction(view: &View) -> Result<Option<CompactHistory>, Error> {
     let mesh = &view.state().mesh;
-    let Some(record) = mesh.mesh().filter(|record| record.feature_level >= 2) else {
+    let Some(record) = mesh.mesh() else {
         return Ok(None);
     };
     let floor = record.floor;

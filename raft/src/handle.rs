@@ -2,6 +2,7 @@
 
 mod change;
 mod health;
+mod levels;
 mod liveness;
 mod membership;
 mod mesh;
@@ -38,6 +39,7 @@ use crate::types::Runtime;
 
 pub use crate::consensus::propose::Committed;
 pub use crate::types::Endpoint;
+pub use levels::{LevelSupport, LevelWait, MemberLevel};
 pub use membership::MemberChange;
 pub use outcome::Attempt;
 pub use seeder::{SeedError, Seeder};

@@ -62,7 +62,7 @@ pub use consensus::mesh_lease::{MeshLease, ServingPeriod};
 pub use consensus::propose::{Committed, ForwardedProposal};
 pub use consensus::reads::ReadMode;
 pub use error::{Error, Fatal, FatalKind, Leader, MembershipRefusal};
-pub use handle::{Consistency, Handle, MemberChange, SeedError, Seeder, start};
+pub use handle::{Consistency, Handle, LevelSupport, LevelWait, MemberChange, MemberLevel, SeedError, Seeder, start};
 pub use log::writer::LogCounters;
 pub use net::message::Vitals;
 pub use net::pace::{Bottleneck, Pace, SLOW};

@@ -78,7 +78,8 @@ impl Context {
 
     /// Keeps this cluster from being active until it is promoted again, or follows another cluster in `term` or later.
     pub async fn fence(&self, term: Term, mut cause: FenceCause, deadline: Instant) -> Result<(), raft::Error> {
-        // Older nodes cannot store a rollback. A recovery has the same effects, and differs only in the status.
+        // A rolled-back cluster cannot raise its level, but must be fenced at any. A recovery has the same effects, and
+        // differs only in the status.
         if self.raft.view().state().mesh.feature_level() < cause.level() {
             cause = FenceCause::Recovered;
         }

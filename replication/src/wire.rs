@@ -106,6 +106,7 @@ pub(crate) enum Refusal {
         found: u32,
         needed: u32,
     },
+    /// Only an active cluster of release 0.5.0 sends this.
     #[error("upgrade_not_finalized: the mesh is at feature level {found}, and replication needs {needed}")]
     NotFinalized { found: u32, needed: u32 },
     #[error("wrong_sender: the certificate names cluster {0}, and the message does not")]

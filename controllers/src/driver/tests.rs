@@ -4,6 +4,7 @@
 
 mod declared_leases;
 mod gate;
+mod minimum_level;
 
 use raft::{Threads, testing};
 use statemachine::{
@@ -46,12 +47,12 @@ fn id(name: &str) -> ClusterId {
     name.parse().unwrap()
 }
 
-fn facts() -> NodeFacts {
+fn facts(feature_level: u32) -> NodeFacts {
     NodeFacts {
         api: String::new(),
         raft: String::new(),
         version: String::new(),
-        feature_level: FEATURE_LEVEL,
+        feature_level,
         incarnation: cluster::Incarnation::default(),
     }
 }
@@ -92,20 +93,21 @@ struct Fixture {
     node: Node,
     loops: Running,
     refusals: Arc<RefusalLog>,
+    cluster_levels: Arc<Mutex<Vec<(ClusterId, u32)>>>,
     host: Arc<Host>,
     disks: testing::Disks,
 }
 
 impl Fixture {
-    /// Starts the node and its loops.
-    async fn boot(host: Arc<Host>, disks: testing::Disks) -> Self {
+    /// Starts the node and its loops. The node reports that it supports `feature_level`, and founds a mesh at it.
+    async fn boot(host: Arc<Host>, disks: testing::Disks, feature_level: u32) -> Self {
         let identity = testing::identity(1);
         let init = InitMesh {
             mesh: identity.mesh.clone(),
             cluster: id("c1"),
             timeline: TimelineId(1),
             settings: [].into(),
-            feature_level: FEATURE_LEVEL,
+            feature_level,
         };
         let (network, engines) = (testing::Network::default(), disks.open());
         let config = raft::Config {
@@ -120,10 +122,15 @@ impl Fixture {
             clock: host.clone(),
         };
         let refusals = Arc::<RefusalLog>::default();
+        let cluster_levels = Arc::<Mutex<Vec<(ClusterId, u32)>>>::default();
         let config = Config {
             init: Some(init),
             cluster: id("c1"),
-            facts: facts(),
+            facts: facts(feature_level),
+            cluster_levels: {
+                let reported = cluster_levels.clone();
+                Arc::new(move || reported.lock().clone())
+            },
             checkpoints: Schedule {
                 every_records: 1,
                 every: Duration::from_secs(1),
@@ -140,45 +147,60 @@ impl Fixture {
             loops: start(node.handle.clone(), config),
             node,
             refusals,
+            cluster_levels,
             host,
             disks,
         }
     }
 
-    async fn start() -> Self {
-        let fixture = Self::boot(Arc::new(Host(Instant::now())), testing::Disks::default()).await;
+    /// Founds a mesh of one cluster.
+    async fn found(feature_level: u32) -> Self {
+        let fixture = Self::boot(Arc::new(Host(Instant::now())), testing::Disks::default(), feature_level).await;
         let (node, members) = (&fixture.node, vec![(NodeId(1), testing::endpoint(1))]);
         node.handle.initialize(members, node.deadline()).await.unwrap();
         sleep(Duration::from_secs(5)).await;
-        let spec = fixture.mesh().cluster(&id("c1")).unwrap().spec.clone();
         fixture
-            .commit(ApplyCluster {
-                id: id("west"),
-                spec,
-                state: None,
-            })
-            .await;
-        fixture
-            .commit(EnrollCluster {
-                id: id("west"),
-                api_endpoints: Vec::new(),
-                active_endpoints: Vec::new(),
-            })
-            .await;
-        fixture.hold(None).await;
+    }
+
+    async fn enroll_west(&self) {
+        let spec = self.mesh().cluster(&id("c1")).unwrap().spec.clone();
+        self.commit(ApplyCluster {
+            id: id("west"),
+            spec,
+            state: None,
+        })
+        .await;
+        self.commit(EnrollCluster {
+            id: id("west"),
+            api_endpoints: Vec::new(),
+            active_endpoints: Vec::new(),
+        })
+        .await;
+        self.hold(None).await;
+    }
+
+    async fn start() -> Self {
+        let fixture = Self::found(FEATURE_LEVEL).await;
+        fixture.enroll_west().await;
         let spec = World::with_peers(1).mesh().peer(&peer(0)).unwrap().spec.clone();
         fixture.commit(RegisterPeer { id: peer(0), spec }).await;
         assert_eq!(fixture.lease_after(4).await, Some(10_000));
         fixture
     }
 
-    /// Restarts the node, and waits until it leads.
-    async fn restart(self) -> Self {
+    /// Restarts the node as this release.
+    async fn reboot(self) -> Self {
         self.loops.stop().await;
         self.node.handle.shutdown(Duration::from_secs(5)).await.unwrap();
-        let fixture = Self::boot(self.host, self.disks.fork()).await;
+        let fixture = Self::boot(self.host, self.disks.fork(), FEATURE_LEVEL).await;
         // The replication loops would do this after contact with `west`.
         fixture.node.handle.mesh_lease().mark_cleared_to_serve();
+        fixture
+    }
+
+    /// Restarts the node, and waits until it leads.
+    async fn restart(self) -> Self {
+        let fixture = self.reboot().await;
         while fixture.loops.heartbeats().reports().is_none() {
             assert!(fixture.host.monotonic() < Duration::from_secs(600), "no leader");
             sleep(Duration::from_millis(100)).await;
@@ -276,7 +298,7 @@ impl Fixture {
                 stamp,
                 cluster: id("west"),
                 node: NodeId(1),
-                facts: facts(),
+                facts: facts(FEATURE_LEVEL),
             }),
         );
         let steps: [fn(&MeshState) -> Command; 4] = [finish, |_| begin("west", "c1"), next_step, next_step];
@@ -340,7 +362,15 @@ async fn mesh_loops_pause_in_a_freeze_stop_on_a_passive_and_resume_after_failbac
     running.sort_unstable();
     assert_eq!(
         running,
-        ["bootstrap", "checkup", "describe", "keys", "refusals", "standing"]
+        [
+            "bootstrap",
+            "checkup",
+            "describe",
+            "keys",
+            "refusals",
+            "standing",
+            "upgrade"
+        ]
     );
     let last = handle.view().cluster_trail(0, 10).unwrap().pop().unwrap().command;
     std::assert_matches!(last, cluster::Command::Note { note, .. } if note.reason.starts_with("1 refused: alice"));

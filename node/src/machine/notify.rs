@@ -3,6 +3,9 @@
 //! The protocol is systemd's (sd_notify(3)): datagrams of `KEY=value` lines to the socket that `NOTIFY_SOCKET` names.
 //! `WATCHDOG=1` is sent only after the apply loop has made progress, and while no write of the log is stuck. A process
 //! whose timers run while either hangs should be restarted.
+//!
+//! Unlike `/readyz`, `READY=1` does not wait for the mesh's feature level. Raising that may need the restart of the
+//! next node, which an operator's script begins only after this one's.
 
 use std::ffi::OsStr;
 use std::io;

@@ -3,8 +3,8 @@
 //! [`run`] runs a node to completion. [`Node`] offers the same steps to callers that need access to the running node.
 
 use std::future::Future;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use api_server::ports::{AuthFailure, Credentials, Refusals};
@@ -162,6 +162,12 @@ impl Node {
             .overrides(),
             feature_level: FEATURE_LEVEL,
         };
+        // Replication starts after the controllers. Until then, no other cluster is in contact.
+        let started_replication = Arc::new(OnceLock::<::replication::Handle>::new());
+        let cluster_levels = {
+            let started = started_replication.clone();
+            move || started.get().map(|handle| handle.feature_levels()).unwrap_or_default()
+        };
         let loops = controllers::start(
             handle.clone(),
             controllers::Config {
@@ -175,6 +181,7 @@ impl Node {
                     feature_level: FEATURE_LEVEL,
                     incarnation,
                 },
+                cluster_levels: Arc::new(cluster_levels),
                 checkpoints: config.audit_checkpoints(),
                 checkup_interval: Duration::from_millis(config.raft.checkup_interval_ms),
                 drain_settle: Duration::from_millis(config.mesh.drain_settle_ms),
@@ -214,6 +221,7 @@ impl Node {
             tail_files,
         };
         let replication = replication::start(replication, &mut registry.lock());
+        started_replication.get_or_init(|| replication.port.handle.clone());
 
         let credentials = credentials.map(|own| {
             let (port, work) = NodeCredentials::start(own, auth.clone(), handle.clone(), clock.clone(), dial.clone());

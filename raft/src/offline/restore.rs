@@ -11,10 +11,7 @@ use std::sync::Arc;
 
 use statemachine::backup::{self, Header, Row};
 use statemachine::codec::{self, Format};
-use statemachine::record::Kind;
-use statemachine::{
-    ApplyOutcome, ClusterId, Epoch, NodeId, Outcome, Position, Proposal, Record, Rejection, State, rows,
-};
+use statemachine::{ApplyOutcome, ClusterId, Epoch, NodeId, Outcome, Position, Proposal, Rejection, State, rows};
 
 use crate::consensus::recovery;
 use crate::engine::checksum::append_checksum;
@@ -48,8 +45,6 @@ pub struct Restore {
     log: Arc<dyn Engine>,
     state: Arc<dyn Engine>,
     cluster: ClusterId,
-    /// The backup's feature level, known from its first row on.
-    level: u32,
 }
 
 /// The result of a restore.
@@ -80,7 +75,6 @@ impl Restore {
             log,
             state,
             cluster: own.cluster.clone(),
-            level: 0,
         })
     }
 
@@ -103,18 +97,13 @@ impl Restore {
                 history.push((full_key(GENERATION, &row.key).into(), append_checksum(row.value)));
                 continue;
             }
-            if row.key.first() == Some(&(Kind::Mesh as u8))
-                && let Ok(Record::Mesh(mesh)) = codec::decode(Format::Record, &row.value)
-            {
-                self.level = mesh.feature_level;
-            }
             batch.put(
                 engine_table(table),
                 full_key(GENERATION, &row.key),
                 append_checksum(row.value),
             );
         }
-        blocks::put(&mut batch, self.level, history);
+        blocks::put(&mut batch, history);
         self.state.write(batch, Durability::Unlogged)
     }
 

@@ -17,8 +17,6 @@ use crate::engine::checksum::append_checksum;
 use crate::engine::{Batch, Engine, EngineError, KeyRange, Row, Table, Visit};
 use crate::state::rows::checked_value;
 
-/// The first feature level at which blocks are written. Older releases cannot read them.
-pub(crate) const LEVEL: u32 = 4;
 /// A block is full at this many bytes of rows. A larger block saves little more, and slows the read of a single row.
 const FULL_BYTES: usize = 32 << 10;
 /// Length of a generation, which begins every key.
@@ -38,14 +36,10 @@ pub(super) fn last_revision(key: &[u8]) -> Revision {
     key.get(..ROW_KEY_BYTES).and_then(index_revision).unwrap_or_default()
 }
 
-/// Adds the history rows of consecutive revisions to a batch: as blocks if the feature level allows that.
-pub(crate) fn put(batch: &mut Batch, level: u32, rows: Vec<Row>) {
+/// Adds the history rows of consecutive revisions to a batch, as blocks.
+pub(crate) fn put(batch: &mut Batch, rows: Vec<Row>) {
     let (mut values, mut bytes, mut rows) = (Vec::new(), 0, rows.into_iter().peekable());
     while let Some((key, sealed)) = rows.next() {
-        if level < LEVEL {
-            batch.put(Table::History, key, sealed);
-            continue;
-        }
         bytes += sealed.len();
         values.push(sealed);
         if bytes >= FULL_BYTES || rows.peek().is_none() {
@@ -59,7 +53,7 @@ pub(crate) fn put(batch: &mut Batch, level: u32, rows: Vec<Row>) {
 fn compress(values: &[Bytes]) -> Bytes {
     let lengths: Vec<usize> = values.iter().map(Bytes::len).collect();
     let compressed = Bytes::from(lz4_flex::block::compress(&values.concat()));
-    append_checksum(codec::encode_at(LEVEL, Format::HistoryBlock, &(lengths, compressed)))
+    append_checksum(codec::encode(Format::HistoryBlock, &(lengths, compressed)))
 }
 
 /// Returns the rows of a block.
@@ -178,9 +172,11 @@ mod tests {
     fn every_range_reads_the_same_rows_from_blocks_as_from_plain_rows() {
         let engine = Disk::new(Store::State).open();
         let mut batch = Batch::new();
-        put(&mut batch, LEVEL, rows(1, 1..14));
-        put(&mut batch, LEVEL - 1, rows(1, 14..20));
-        put(&mut batch, LEVEL, rows(2, 1..9));
+        put(&mut batch, rows(1, 1..14));
+        for (key, value) in rows(1, 14..20) {
+            batch.put(Table::History, key, value);
+        }
+        put(&mut batch, rows(2, 1..9));
         assert_eq!(batch.changes().len(), 3 + 6 + 2);
         engine.write(batch, Durability::Unlogged).unwrap();
         let (all, range) = (rows(1, 1..20), generation_range(Table::History, 1));

@@ -20,6 +20,10 @@ use crate::state::generation::Generation;
 use crate::state::rows::{engine_table, full_key};
 use crate::state::seed_metadata::put_staging;
 
+/// A seed below this feature level keeps its history as plain rows. An older release may have staged the seed's first
+/// chunks that way, and no block may follow a plain row.
+const BLOCKS_LEVEL: u32 = 4;
+
 /// The reason why a step did not succeed.
 #[derive(Debug, thiserror::Error)]
 enum StepError {
@@ -103,7 +107,13 @@ impl Applier {
                 false => batch.put(engine_table(table), key, sealed),
             }
         }
-        blocks::put(batch, progress.header.feature_level, history);
+        if progress.header.feature_level < BLOCKS_LEVEL {
+            for (key, value) in history {
+                batch.put(Table::History, key, value);
+            }
+        } else {
+            blocks::put(batch, history);
+        }
         self.set_progress(Some(progress), batch);
         Ok(Outcome::Staged)
     }

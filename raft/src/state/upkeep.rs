@@ -55,7 +55,7 @@ fn is_pruning_due(generation: &Generation, mesh: &MeshState) -> bool {
 
 fn is_packing_due(generation: &Generation, mesh: &MeshState) -> bool {
     let first = generation.1.packed.load(Ordering::Relaxed).max(mesh.floor().0);
-    mesh.feature_level() >= blocks::LEVEL && first + 2 * PACK_REVISIONS <= mesh.position().revision.0
+    first + 2 * PACK_REVISIONS <= mesh.position().revision.0
 }
 
 /// One run of the upkeep. It lasts until nothing is due.
@@ -165,8 +165,8 @@ impl Run {
         let bytes = rows.iter().map(|(_, sealed)| sealed.len()).sum();
         let mut batch = Batch::new();
         batch.delete_range(Table::History, from, to);
-        blocks::put(&mut batch, mesh.feature_level(), rows);
-        // Unlogged, so that it never becomes durable before the state that raised the feature level.
+        blocks::put(&mut batch, rows);
+        // Unlogged, because the plain rows are as good if a crash loses this write.
         engine.write(batch, Durability::Unlogged)?;
         self.generation.1.packed.store(end.0, Ordering::Relaxed);
         self.removed = Some(self.extend_removed(first, end, bytes));

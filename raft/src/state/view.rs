@@ -8,7 +8,7 @@ use std::sync::Arc;
 use statemachine::clock::LastStamp;
 use statemachine::record::Kind;
 use statemachine::rows::history_key;
-use statemachine::{Position, Record, RecordedUnit, Revision, State};
+use statemachine::{FEATURE_LEVEL_MIN, Position, Record, RecordedUnit, Revision, State};
 
 use crate::engine::{EngineError, KeyRange, Table};
 use crate::error::Error;
@@ -52,6 +52,12 @@ impl View {
     /// The mesh's position in its history.
     pub fn position(&self) -> Position {
         self.inner.state.mesh.position()
+    }
+
+    /// Returns true if the mesh exists, and its feature level is too low for this release to serve it.
+    pub fn is_below_minimum_level(&self) -> bool {
+        let mesh = self.inner.state.mesh.mesh();
+        mesh.is_some_and(|mesh| mesh.feature_level < FEATURE_LEVEL_MIN)
     }
 
     /// The log index of the last entry this state contains.

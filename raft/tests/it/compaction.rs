@@ -8,12 +8,9 @@ use meshkit_raft::testing::{self, config};
 use meshkit_raft::{Config, Consistency, Error, Handle};
 use statemachine::backup::{BackupVerifier, Decoder, Part};
 use statemachine::record::Kind;
-use statemachine::{
-    CheckpointAudit, Command, CompactHistory, FinalizeUpgrade, Hash, MeshId, NodeId, PeerId, Record, Revision,
-    UncordonPeer,
-};
+use statemachine::{CheckpointAudit, CompactHistory, Hash, MeshId, NodeId, PeerId, Record, Revision, UncordonPeer};
 
-use crate::world::{World, init, peer, register, request, soon, until};
+use crate::world::{World, peer, register, request, soon, until};
 
 /// Checkpoints the chain at its head and compacts all earlier history. Returns the new floor.
 async fn compact(world: &World) -> Revision {
@@ -296,38 +293,4 @@ async fn compressed_history_survives_compaction_restart_snapshot_and_backup() {
         let restored = disks.state.keys(Table::History);
         assert!((1..50).contains(&restored.len()), "a restore writes blocks");
     }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn history_is_compressed_only_after_the_upgrade_is_finalized() {
-    let mut world = World {
-        network: Default::default(),
-        config: config(),
-        disks: Vec::new(),
-        nodes: Default::default(),
-    };
-    world.boot_new().await;
-    let members = vec![(NodeId(1), testing::endpoint(1))];
-    world.nodes[&1].initialize(members, soon()).await.unwrap();
-    let mut older = init();
-    if let Command::InitMesh(init) = &mut older.command {
-        init.feature_level = 3;
-    }
-    world.propose(older).await;
-    register_many(&world, 0..800).await;
-    world.stop(1).await;
-    assert_eq!(blocks(&world, 1), 0);
-    world.boot(1).await;
-    let mesh = MeshId::new("m1").unwrap();
-    world.propose(request(FinalizeUpgrade { mesh, to: 4 }.into())).await;
-    let plain = || world.disks[0].state.keys(Table::History).len() - blocks(&world, 1);
-    until("the older rows to be compressed", || plain() <= 512).await;
-    assert_eq!(
-        world.nodes[&1]
-            .view()
-            .units(Revision(1)..=Revision(800), 800)
-            .unwrap()
-            .len(),
-        800
-    );
 }

@@ -92,7 +92,7 @@ impl Fencing {
         answers.into_iter().flatten().collect()
     }
 
-    /// Returns the follower's id if it reaches the voters. A node of an older release does not understand the request.
+    /// Returns the follower's id if it reaches the voters.
     async fn ask_follower(&self, follower: &Member) -> Option<NodeId> {
         let request = wire::Request::Fencing(Request::TryVoters);
         let deadline = Instant::now() + STEP_TIMEOUT + RESPONSE_MARGIN;

@@ -9,7 +9,6 @@ use statemachine::cluster::AlarmKind;
 use statemachine::record::EnrolledCluster;
 use statemachine::{
     ApplyOutcome, ClusterId, Command, Conditions, EnrollCluster, Origin, Outcome, Proposal, RecordProgress, Rejection,
-    seed,
 };
 use tokio::time::{Instant, sleep};
 
@@ -41,12 +40,8 @@ impl Stream {
         deadline: Instant,
     ) -> Result<Result<(), Refusal>, Error> {
         let view = self.ctx.raft.view();
-        let (found, needed) = (view.state().mesh.feature_level(), seed::LEVEL);
         if view.state().mesh.enrolled(id).is_some() {
             return Ok(Ok(()));
-        }
-        if found < needed {
-            return Ok(Err(Refusal::NotFinalized { found, needed }));
         }
         if view.state().cluster.cluster().is_none() {
             return Err(Error::unavailable("the active cluster is starting"));

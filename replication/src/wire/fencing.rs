@@ -15,7 +15,7 @@ pub(crate) enum Request {
     Inspect(Option<Credential>),
     /// Waits briefly until the successor has committed a position.
     Reach(Position),
-    /// Asks a voter for its [`Hearing`]. Since feature level 5.
+    /// Asks a voter for its [`Hearing`].
     Hearing,
     /// A leader asks a follower of its own cluster to call the voters. Since 0.5.0.
     TryVoters,

@@ -63,7 +63,7 @@ pub(crate) fn read_namespace(input: &Input<'_>, namespace: &Namespace, entries: 
             entries.add(namespace, entry);
         }
     }
-    // Owners report their lost leases too, but only if they survive, and only since release 0.4.0.
+    // Owners report their lost leases too, but only if they survive.
     if let Some(since_ms) = input.interruption.and_then(|one| one.leases_ended_ms)
         && depends_on_leases(mesh, namespace)
     {

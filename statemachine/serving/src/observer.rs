@@ -106,7 +106,7 @@ impl Observer {
         let Some(period) = &self.period else {
             return Vec::new();
         };
-        if mesh.feature_level() < Observations::LEVEL || mesh.is_frozen() {
+        if mesh.is_frozen() {
             return Vec::new();
         }
 

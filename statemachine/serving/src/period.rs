@@ -4,10 +4,7 @@
 //! guess. It admits one period in which outages may be missing, and `mesh why` shows that period beside the outages.
 //! The period moves no outage's start, so its margins can be wide.
 
-use statemachine::{
-    MeshState, RecordUnwatched, Stamp, is_planted,
-    record::{Unwatched, UnwatchedPeriod},
-};
+use statemachine::{MeshState, RecordUnwatched, Stamp, is_planted, record::UnwatchedPeriod};
 
 use crate::{
     merge::TOLERANCE_MS,
@@ -29,7 +26,7 @@ pub(crate) struct Period {
     pub resumed: Stamp,
     /// The mesh time from which every owner has been confirmed, suspect or dead.
     owners_known_ms: Option<u64>,
-    /// False if the period is not worth a commit, or if the feature level has no record for it.
+    /// False if the period is not worth a commit.
     is_replicated: bool,
 }
 
@@ -65,7 +62,7 @@ impl Period {
             times,
             resumed: input.now,
             owners_known_ms: None,
-            is_replicated: has_something_to_miss && input.mesh.feature_level() >= Unwatched::LEVEL,
+            is_replicated: has_something_to_miss,
         }
     }
 

@@ -18,15 +18,13 @@ fn format_value(unit: SettingUnit, value: u64) -> String {
 }
 
 fn row(setting: &Definition) -> String {
-    let Definition {
-        name, unit, level, doc, ..
-    } = *setting;
+    let Definition { name, unit, doc, .. } = *setting;
     let [default, min, max] = [setting.default, setting.min, setting.max].map(|value| format_value(unit, value));
     let range = match unit.choices() {
         [] => format!("{min} to {max}"),
         choices => choices.join(", "),
     };
-    format!("| `{name}` | `{default}` | {range} | {level} | {doc} |\n")
+    format!("| `{name}` | `{default}` | {range} | {doc} |\n")
 }
 
 #[test]
@@ -37,9 +35,7 @@ fn settings_page_is_up_to_date() {
     for setting in settings {
         let (prefix, _) = setting.name.split_once('.').unwrap();
         if prefix != last_prefix {
-            tables += &format!(
-                "\n## `{prefix}`\n\n| setting | default | values | level | meaning |\n|---|---|---|---|---|\n"
-            );
+            tables += &format!("\n## `{prefix}`\n\n| setting | default | values | meaning |\n|---|---|---|---|\n");
             last_prefix = prefix;
         }
         tables += &row(setting);

@@ -86,8 +86,7 @@ impl Forwarded {
                 peer,
                 expires_s: fields.expires_s,
                 session: fields.session.map(std::borrow::Cow::into_owned),
-                // The receiver reads the rest from the forwarded credential. A release that does not know limited
-                // scopes therefore grants nothing for them.
+                // The receiver reads the rest from the forwarded credential.
                 ..Principal::new(fields.subject.into_owned(), Proof::parse(&fields.proof)?)
             }),
             transport: crate::wire::transport::label(&fields.transport)?,

@@ -13,18 +13,11 @@ use crate::{
     auth::{
         NodeIdentity, Principal,
         peer_secret::{self, PeerSecret},
-        provider::Provider,
         revocation,
         session::{self, Secret},
     },
     call::{AuditSource, Call},
 };
-
-/// The first feature level at which a forwarded request carries its caller's credential.
-const CREDENTIALS_LEVEL: u32 = 3;
-
-/// The first feature level at which a bearer token may carry an access token, and a session cookie its grants.
-const LONG_CREDENTIALS_LEVEL: u32 = 5;
 
 /// Timeout for the linearizable read that looks up an unknown session or peer secret.
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -69,25 +62,6 @@ impl Core {
             node: self.handle.node(),
             received_wall_ms: call.received_wall_ms,
             idempotency: None,
-        }
-    }
-
-    /// Returns true if every member forwards the caller's credential, so that the leader can check it.
-    pub(crate) fn forwards_credentials(&self) -> bool {
-        self.handle.view().state().mesh.feature_level() >= CREDENTIALS_LEVEL
-    }
-
-    /// Returns true if every member reads the credentials of [`LONG_CREDENTIALS_LEVEL`].
-    pub(crate) fn reads_long_credentials(&self) -> bool {
-        self.handle.view().state().mesh.feature_level() >= LONG_CREDENTIALS_LEVEL
-    }
-
-    /// Returns the claims that nodes read at a provider's userinfo endpoint if an ID token lacks them.
-    pub(crate) fn userinfo_claims<'p>(&self, provider: &'p Provider) -> &'p [String] {
-        if self.reads_long_credentials() {
-            &provider.claim_names
-        } else {
-            &[]
         }
     }
 

@@ -1,6 +1,7 @@
 //! State and checks that the pipeline, the services and the watches share.
 
 mod callers;
+mod minimum_level;
 mod role;
 pub(crate) mod routing;
 mod space;
@@ -97,8 +98,8 @@ impl Core {
         HeaderValue::try_from(endpoint(&status.leader.as_ref()?.api)).ok()
     }
 
-    /// Returns the reason if this node is not ready: it is stopping or too slow, Raft is not ready, or its state is
-    /// damaged. The text is public.
+    /// Returns the reason if this node is not ready: it is stopping or too slow, Raft is not ready, its state is
+    /// damaged, or the mesh's feature level is too low. The text is public.
     pub(crate) fn unready_reason(&self) -> Option<String> {
         if self.stop.is_cancelled() {
             return Some("the node is stopping".to_owned());
@@ -109,10 +110,11 @@ impl Core {
         }
         // The cached status is not enough, because a partitioned leader notices the partition only as time passes.
         let unready = self.handle.status().unready_reason();
-        unready.or_else(|| {
-            let damaged = self.facts.serves().is_err();
-            damaged.then(|| "the state of this node is damaged".to_owned())
-        })
+        let damaged = || {
+            let is_damaged = self.facts.serves().is_err();
+            is_damaged.then(|| "the state of this node is damaged".to_owned())
+        };
+        unready.or_else(damaged).or_else(|| self.below_minimum_level_reason())
     }
 
     /// Rejects a mutation if this node is the leader and cannot accept it.

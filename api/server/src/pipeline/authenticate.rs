@@ -111,17 +111,13 @@ impl Pipeline {
         })
     }
 
-    /// Returns the caller of a forwarded request. Until every member forwards credentials, the member's claim is
-    /// trusted.
+    /// Returns the caller of a forwarded request, from the caller's own credential. A node's word is not enough.
     async fn forwarded_caller(
         &self,
         claimed: &Arc<Principal>,
         head: &Head,
         now_s: u64,
     ) -> Result<Arc<Principal>, Error> {
-        if !self.core.forwards_credentials() {
-            return Ok(Arc::clone(claimed));
-        }
         if claimed.proof == Proof::Session
             && let Some(secret) = Secret::from_headers(&head.headers)?
         {

@@ -7,7 +7,7 @@ use proto::{
     methods::{HttpVerb, Method},
 };
 use raft::Consistency;
-use statemachine::{Rejection, target_of};
+use statemachine::target_of;
 use tokio::time::Instant;
 
 use super::{
@@ -19,7 +19,7 @@ use super::{
 use crate::{
     Error,
     auth::{
-        Principal, Proof, browser,
+        Proof, browser,
         rights::{Decision, NamedRecord},
         session,
     },
@@ -31,9 +31,6 @@ use crate::{
     rest,
     wire::{body, framing, headers},
 };
-
-/// The feature level from which a session can store limited scopes.
-const LIMITED_SESSION_LEVEL: u32 = 4;
 
 impl Pipeline {
     /// Takes a permit for the request. A forwarded request was rate limited by the member that received it.
@@ -84,25 +81,6 @@ impl Pipeline {
         Err(Error::new(Code::ResourceExhausted, detail)
             .with(|problem| problem.retry_after_ms = 1_000)
             .hint("ask another node; if all refuse, add a read-only node or raise `limits.connections_max`"))
-    }
-
-    /// Refuses a session that would lose its limited scopes. An older leader would begin it without them.
-    pub(super) fn check_session_level(&self, method: &Method, principal: &Principal) -> Result<(), Error> {
-        if principal.limited.is_empty() || method.action != "sessions.begin" {
-            return Ok(());
-        }
-        let (needed, current) = (
-            LIMITED_SESSION_LEVEL,
-            self.core.handle.view().state().mesh.feature_level(),
-        );
-        match current >= needed {
-            true => Ok(()),
-            false => Err(
-                Error::from(Rejection::FeatureLevelTooLow { needed, current }).with(|problem| {
-                    problem.detail = format!("cannot begin a session with limited scopes: {}", problem.detail);
-                }),
-            ),
-        }
     }
 
     /// Checks that the record that a request names is within the caller's limited scopes. A refusal is audited.

@@ -182,7 +182,7 @@ fn providers(core: &Core) -> Bytes {
             "issuer": config.issuer,
             "clientId": client_id,
             "scopes": config.login_scopes,
-            "claims": core.userinfo_claims(provider),
+            "claims": provider.claim_names,
             "time": core.clock.wall_ms() / 1000,
         })
     });

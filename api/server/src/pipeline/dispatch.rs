@@ -41,7 +41,6 @@ impl Pipeline {
         resources: &mut RequestResources,
     ) -> Result<Response<Body>, Error> {
         let RequestContext { method, deadline, .. } = context;
-        self.check_session_level(method, &context.caller.principal)?;
         let mut body = resources.take_body(self.core.config.limits.body_bytes_max);
         let mut named = None;
         if regions::may_name_cluster(method) {
@@ -120,7 +119,6 @@ impl Pipeline {
         resources: &mut RequestResources,
     ) -> Result<Response<Body>, Error> {
         let (method, head) = (context.method, &context.head);
-        self.check_session_level(method, &context.caller.principal)?;
         rest::check_content_type(method, head)?;
         if method.form == ResponseForm::Events {
             rest::check_accepts_events(head)?;

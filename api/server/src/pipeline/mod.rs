@@ -284,6 +284,7 @@ impl Pipeline {
             self.audit_denial(exchange, method, &form, resources, &error).await;
             return Err(error);
         }
+        self.core.check_minimum_level(method)?;
 
         if method.form == ResponseForm::Events {
             self.admit_watcher(connection, &caller)?;

@@ -19,7 +19,6 @@ use crate::{
     auth::Proof,
     core::routing::is_failover,
     error::{CODE, UNCHANGED},
-    services::{REBALANCER_LEVEL, peers::join::JOIN_LEVEL},
     wire::headers,
 };
 
@@ -92,15 +91,6 @@ impl Pipeline {
                 false => Route::Local,
             });
         }
-        // Below this level the leader may not know the RPC, so the local service refuses it with the reason.
-        if method.action.starts_with("rebalance.")
-            && self.core.handle.view().state().mesh.feature_level() < REBALANCER_LEVEL
-        {
-            return Ok(Route::Local);
-        }
-        if method.service == "JoinService" && self.core.handle.view().state().mesh.feature_level() < JOIN_LEVEL {
-            return Ok(Route::Local);
-        }
         if is_forwarded {
             return Ok(Route::Forward);
         }
@@ -116,7 +106,7 @@ impl Pipeline {
             return Ok(Route::ForwardDryRun);
         }
         // A session has its owner's permissions, so the leader itself verifies the token that is exchanged for it.
-        if method.action == "sessions.begin" && self.core.forwards_credentials() {
+        if method.action == "sessions.begin" {
             return Ok(Route::Forward);
         }
         let is_linearizable = headers::consistency(&head.headers)? == raft::Consistency::Linearizable;

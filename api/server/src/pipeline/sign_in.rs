@@ -115,7 +115,7 @@ impl Pipeline {
         let tokens = application.exchange_code(&request, &code).await.map_err(flow_error)?;
         let id_token = tokens.id_token.ok_or_else(|| flow_error(FlowError::no_id_token()))?;
         provider.check_nonce(&id_token, &request.nonce)?;
-        let bearer = credential::join(&id_token, &tokens.access_token, self.core.userinfo_claims(&provider));
+        let bearer = credential::join(&id_token, &tokens.access_token, &provider.claim_names);
         Ok((issuer, request, bearer))
     }
 

@@ -191,7 +191,7 @@ fn read_query(message: &mut DynamicMessage, descriptor: &MessageDescriptor, quer
                 values.push(value);
             }
         } else if !message.has_field(&field) {
-            // A later value replaces a default one. Clients of release 0.1.0 may send `?token=&token=X`.
+            // A later value replaces a default one. So a client may append `token=X` to a URL with an empty `token=`.
             message.set_field(&field, value);
         } else if *message.get_field(&field) != value {
             let detail = format!(

@@ -5,13 +5,13 @@
 use aws_lc_rs::hmac;
 use proto::v1;
 use statemachine::{
-    ApplyOutcome, Conditions, CreateMeshSecret, MeshState, Origin, Rejection,
+    ApplyOutcome, Conditions, CreateMeshSecret, MeshState, Origin,
     record::{MeshSecret, Namespace},
 };
 use tonic::Response;
 
 use super::{
-    Api, REQUEST_RULES_LEVEL, ServiceRequest,
+    Api, ServiceRequest,
     auth::forbid_caching,
     namespaces::{namespace_id, require_namespace},
 };
@@ -30,7 +30,7 @@ impl Api {
 
         let secret = match secret_of(mesh) {
             Some(secret) => secret,
-            None => self.create_secret(&rpc.call, mesh.feature_level()).await?,
+            None => self.create_secret(&rpc.call).await?,
         };
         let key = derive(&secret, namespace);
         let response = self.respond_at(mesh.position().revision, v1::ForwardingKey { key });
@@ -38,11 +38,7 @@ impl Api {
     }
 
     /// Proposes a secret, and returns the one that the mesh has then. Another request may have been first.
-    async fn create_secret(&self, call: &Call, current: u32) -> Result<MeshSecret, Error> {
-        if current < REQUEST_RULES_LEVEL {
-            let needed = REQUEST_RULES_LEVEL;
-            return Err(Rejection::FeatureLevelTooLow { needed, current }.into());
-        }
+    async fn create_secret(&self, call: &Call) -> Result<MeshSecret, Error> {
         let mut secret = MeshSecret([0; 32]);
         aws_lc_rs::rand::fill(&mut secret.0).map_err(|_| Error::internal("cannot generate random bytes"))?;
 

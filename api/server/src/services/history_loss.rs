@@ -38,8 +38,6 @@ fn compute_loss(view: &View, after: &RetainedHistory) -> Result<Option<v1::Histo
         Ok(oldest.max(mesh.floor()).max(Revision(1)))
     };
     let (first, next) = match after {
-        // Below level 2 there is no automatic compaction.
-        RetainedHistory::BySettings(_) if mesh.feature_level() < 2 => return Ok(None),
         RetainedHistory::BySettings(settings) => (oldest_retained(mesh.settings())?, oldest_retained(settings)?),
         RetainedHistory::From(oldest) => (mesh.floor().max(Revision(1)), *oldest),
     };

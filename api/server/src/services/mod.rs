@@ -40,12 +40,6 @@ use crate::{
     wire::{convert, headers},
 };
 
-/// The feature level that the rebalancer needs.
-pub(crate) const REBALANCER_LEVEL: u32 = 3;
-
-/// The feature level that introduced request rules, forwarding keys and reports of unsaved changes.
-const REQUEST_RULES_LEVEL: u32 = 6;
-
 /// All services of one node.
 pub(crate) struct Api {
     core: Arc<Core>,

@@ -15,7 +15,7 @@ use statemachine::{
 };
 use tonic::{Request, Response, Status};
 
-use super::{Api, REBALANCER_LEVEL, REQUEST_RULES_LEVEL, ServiceRequest, config::settings::choice_index, duration_ms};
+use super::{Api, ServiceRequest, config::settings::choice_index, duration_ms};
 use crate::{
     Error,
     call::Call,
@@ -226,41 +226,24 @@ impl NamespaceService for Api {
         &self,
         request: Request<v1::SetNamespacePolicyRequest>,
     ) -> Result<Response<v1::Namespace>, Status> {
-        let call = Call::of(&request)?;
-        let given = request.get_ref();
-        let needed = if given.requests.is_some() || given.lease.is_some() {
-            REQUEST_RULES_LEVEL
-        } else if given.rebalance.is_some() {
-            REBALANCER_LEVEL
-        } else {
-            0
-        };
         // `mutate` refuses a confirmation that names another namespace.
-        let is_confirmed = !given.confirm.is_empty();
-        let level = self.feature_level(&call, needed).await;
+        let is_confirmed = !request.get_ref().confirm.is_empty();
         let command = |message: v1::SetNamespacePolicyRequest| {
-            let level = level?;
-            let has_rebalancer = level >= REBALANCER_LEVEL;
             let policy = message.policy.map(|given| policy(Some(&given))).transpose()?;
             let rebalance = message.rebalance.map(rebalance_policy).transpose()?;
             let id = namespace_id("id", &message.id)?;
             let rules = message.requests.as_ref().map(request_rules).transpose()?;
             let lease_ms = duration_ms("lease", message.lease)?;
             if rules.is_some() || lease_ms.is_some() {
-                // Before the upgrade is finalized, a client may still send the defaults beside the part that it changes.
-                let has_other_part = policy.is_some() || rebalance.is_some() || message.readers_max.is_some();
-                let declares = rules.as_ref().is_some_and(|rules| !rules.is_empty()) || lease_ms > Some(0);
-                if level >= REQUEST_RULES_LEVEL || declares || !has_other_part {
-                    return Ok(SetNamespaceRules {
-                        id,
-                        policy,
-                        rebalance,
-                        readers_max: message.readers_max,
-                        requests: rules.map(|rules| RulesChange { rules, is_confirmed }),
-                        lease_ms,
-                    }
-                    .into());
+                return Ok(SetNamespaceRules {
+                    id,
+                    policy,
+                    rebalance,
+                    readers_max: message.readers_max,
+                    requests: rules.map(|rules| RulesChange { rules, is_confirmed }),
+                    lease_ms,
                 }
+                .into());
             }
             if let Some(readers_max) = message.readers_max {
                 return Ok(SetElasticPolicy {
@@ -277,10 +260,6 @@ impl NamespaceService for Api {
                     "set `policy`, `rebalance`, `readersMax`, `requests` or `lease`; each replaces the whole current value",
                 )),
                 (Some(policy), None) => Ok(SetNamespacePolicy { id, policy }.into()),
-                // Before the upgrade is finalized, a client may still send back the defaults that it has read.
-                (Some(policy), Some(rebalance)) if !has_rebalancer && rebalance == RebalancePolicy::default() => {
-                    Ok(SetNamespacePolicy { id, policy }.into())
-                }
                 (policy, Some(rebalance)) => Ok(SetRebalancePolicy { id, policy, rebalance }.into()),
             }
         };

@@ -3,14 +3,13 @@
 use proto::v1::{self, rebalance_service_server::RebalanceService};
 use raft::View;
 use statemachine::{
-    ApprovePlan, CancelPlan, Command, CreatePlan, PausePlan, PeerId, PlanId, RejectPlan, Rejection, ResumePlan,
-    RollbackPlan,
+    ApprovePlan, CancelPlan, Command, CreatePlan, PausePlan, PeerId, PlanId, RejectPlan, ResumePlan, RollbackPlan,
     rebalance::control::Explanation,
     record::{Kind, Plan, PlanBody, PlanPurpose, RebalanceMode, Rebalancer, SkipReason},
 };
 use tonic::{Request, Response, Status};
 
-use super::{Api, REBALANCER_LEVEL, ServiceRequest, approvals::scope, namespaces::namespace_id, shards::mover};
+use super::{Api, ServiceRequest, approvals::scope, namespaces::namespace_id, shards::mover};
 use crate::{
     Error,
     call::Call,
@@ -96,7 +95,6 @@ impl RebalanceService for Api {
         self.serve_rpc(request, async |rpc: ServiceRequest<v1::GetRebalancerRequest>| {
             let view = self.view(&rpc).await?;
             let mesh = &view.state().mesh;
-            check_level(mesh.feature_level())?;
             let mode = |value| RebalanceMode::from_setting(value).as_str().to_owned();
             let steady = Rebalancer::default();
             let record = mesh.rebalancer().unwrap_or(&steady);
@@ -189,7 +187,6 @@ impl Api {
         let namespace = (!namespace.is_empty())
             .then(|| namespace_id("namespace", namespace))
             .transpose()?;
-        self.require_rebalancer(call).await?;
         self.require_leadership()?;
         let view = self.core.read_active(call.deadline).await?;
         let body = match &namespace {
@@ -211,12 +208,7 @@ impl Api {
         id_of: fn(R) -> String,
         command: impl FnOnce(PlanId) -> C,
     ) -> PlanResponse {
-        let call = Call::of(&request)?;
-        let available = self.require_rebalancer(&call).await;
-        let command = |message| {
-            available?;
-            Ok(command(plan_id("id", &id_of(message))?).into())
-        };
+        let command = |message| Ok(command(plan_id("id", &id_of(message))?).into());
         self.core.mutate(request, command).await
     }
 
@@ -229,7 +221,6 @@ impl Api {
         let peer = peer.map_err(|error| Error::invalid("peer", error.to_string()))?;
         let view = self.view(&rpc).await?;
         let mesh = &view.state().mesh;
-        check_level(mesh.feature_level())?;
         self.require_leadership()?;
         if let Some(id) = peer.as_ref().filter(|id| mesh.peer(id).is_none()) {
             return Err(Error::not_found("peer", id.as_str()));
@@ -255,11 +246,6 @@ impl Api {
         Ok(self.respond_at(mesh.position().revision, explanation(found)))
     }
 
-    /// Refuses below the rebalancer's feature level. A follower refuses too, because its leader may not know the RPC.
-    async fn require_rebalancer(&self, call: &Call) -> Result<(), Error> {
-        check_level(self.feature_level(call, REBALANCER_LEVEL).await?)
-    }
-
     fn require_leadership(&self) -> Result<(), Error> {
         match self.core.is_leader() {
             true => Ok(()),
@@ -270,14 +256,6 @@ impl Api {
 
 fn plan_id(field: &str, text: &str) -> Result<PlanId, Error> {
     PlanId::new(text).map_err(|error| Error::invalid(field, error.to_string()))
-}
-
-fn check_level(current: u32) -> Result<(), Error> {
-    let needed = REBALANCER_LEVEL;
-    match current >= needed {
-        true => Ok(()),
-        false => Err(Rejection::FeatureLevelTooLow { needed, current }.into()),
-    }
 }
 
 fn explanation(found: Explanation) -> v1::RebalancerExplanation {

@@ -35,7 +35,7 @@ pub(crate) const KINDS: &[Kind] = &[
     Kind::Rebalancer,
 ];
 
-/// The kinds that are sent only if a request names them, because clients of the first release cannot read them.
+/// The kinds that are sent only if a request names them. A client that lists no kinds may not know them.
 pub(super) const OPT_IN_KINDS: &[Kind] = &[Kind::Plan, Kind::Rebalancer];
 
 /// Options that every watch request has.
@@ -131,7 +131,7 @@ impl WatchFilter {
         };
         let settings: Vec<&str> = key.iter().map(String::as_str).collect();
         let filter = Filter::new(&method.name, &settings);
-        // Tokens are not bound to this, because a node of an earlier release ignores `accepts_ranges`.
+        // Tokens are not bound to this, so that a client can turn `accepts_ranges` on and keep its token.
         let fixed_only = matches!(&selects, Selection::Records { filters, .. } if filters.fixed_only);
         let subject = Self {
             method,

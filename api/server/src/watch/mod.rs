@@ -66,8 +66,6 @@ const PROGRESS_DEFAULT: Duration = Duration::from_secs(1);
 const PROGRESS_MIN: Duration = Duration::from_millis(100);
 const PROGRESS_MAX: Duration = Duration::from_secs(10);
 const PROGRESS_SPARSE_MAX: Duration = Duration::from_secs(5);
-/// From this feature level on, every leader advances a peer's view in its responses to heartbeats.
-const SPARSE_PROGRESS_LEVEL: u32 = 4;
 /// A starting peer gets frequent progress messages for this long. It serves only once its watch has passed its first lease.
 const START_UP: Duration = Duration::from_secs(2);
 /// Time for which a node that is behind a token waits to catch up.
@@ -324,7 +322,7 @@ fn interval(watch_options: &WatchOptions) -> Result<Duration, Error> {
 fn sparse_interval(core: &Core, call: &Call, watch_options: &WatchOptions) -> Duration {
     let view = core.handle.view();
     let mesh = &view.state().mesh;
-    if !watch_options.sparse_progress || core.spread_ms() == 0 || mesh.feature_level() < SPARSE_PROGRESS_LEVEL {
+    if !watch_options.sparse_progress || core.spread_ms() == 0 {
         return Duration::ZERO;
     }
     let peer = call.principal.peer.as_ref().and_then(|id| mesh.peer(id));

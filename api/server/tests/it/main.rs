@@ -19,6 +19,7 @@ mod hostile;
 mod join;
 mod leader;
 mod limits;
+mod minimum_level;
 mod operations;
 mod owner_endpoints;
 mod paging;

@@ -193,26 +193,24 @@ async fn progress_interval(world: &World, sparse_progress: bool) -> i64 {
 }
 
 #[tokio::test]
-async fn progress_is_sparse_only_on_request_and_in_a_large_mesh_whose_leaders_all_advance_views() {
-    for (feature_level, sparse_s) in [(3, 1), (4, 5)] {
-        let mut config = Config::default();
-        config.limits.connections_per_address_anonymous_max = 1_000;
-        let world = World::at_level(1, config, feature_level).await;
-        assert_eq!(progress_interval(&world, true).await, 1);
-        let mut others = Vec::new();
-        for _ in 0..256 {
-            others.push(world.channel(1, None).await);
-        }
-        assert_eq!(progress_interval(&world, false).await, 1);
-        assert_eq!(progress_interval(&world, true).await, sparse_s);
+async fn progress_is_sparse_only_on_request_and_in_a_large_mesh() {
+    let mut config = Config::default();
+    config.limits.connections_per_address_anonymous_max = 1_000;
+    let world = World::new(1, config).await;
+    assert_eq!(progress_interval(&world, true).await, 1);
+    let mut others = Vec::new();
+    for _ in 0..256 {
+        others.push(world.channel(1, None).await);
     }
+    assert_eq!(progress_interval(&world, false).await, 1);
+    assert_eq!(progress_interval(&world, true).await, 5);
 }
 
 #[tokio::test]
 async fn strain_raises_the_spread_up_to_a_limit_and_only_in_a_large_mesh() {
     let mut config = Config::default();
     config.limits.connections_per_address_anonymous_max = 1_000;
-    let world = World::at_level(1, config, statemachine::FEATURE_LEVEL).await;
+    let world = World::new(1, config).await;
     let spread = async |queue_s| {
         *world.node(1).facts.queue_time.lock() = Duration::from_secs(queue_s);
         let request = world.request(READ, "GET", "/meshkit/peers", None, &[("mesh-routing", "0")]);

@@ -112,7 +112,9 @@ fn choose(pods: &[Pod]) -> Result<Option<&Pod>, String> {
         return Ok(Some(unready));
     }
     if let Some(Pod { name, .. }) = pods.iter().find(|pod| !pod.is_ready) {
-        return Err(format!("waiting for {name} to become ready"));
+        return Err(format!(
+            "waiting for {name} to become ready. If this lasts, read its log"
+        ));
     }
     match (outdated().next_back(), pods.iter().find(|pod| !pod.is_steady)) {
         (Some(_), Some(Pod { name, .. })) => Err(format!("waiting for {name} to stay ready")),

@@ -66,16 +66,14 @@ fn open_period_keeps_its_start_through_short_lived_leaders() {
 }
 
 #[test]
-fn period_is_not_stored_below_its_feature_level_or_without_heartbeats() {
-    let old = World::with_service(5, 1, 2, Ownership::Exclusive);
-    for mut leader in [Leader::of(old, 1), Leader::of(World::with_registered_peers(2, 4), 0)] {
-        leader.elect(1_000);
-        leader.wait(10_000);
-        assert_eq!(
-            (leader.live.watch, leader.world.mesh().unwatched()),
-            (Watch::Complete, None)
-        );
-    }
+fn period_is_not_stored_without_heartbeats() {
+    let mut leader = Leader::of(World::with_registered_peers(2, 4), 0);
+    leader.elect(1_000);
+    leader.wait(10_000);
+    assert_eq!(
+        (leader.live.watch, leader.world.mesh().unwatched()),
+        (Watch::Complete, None)
+    );
 }
 
 #[test]

@@ -67,7 +67,7 @@ fn service(peers: u8) -> Leader {
 impl Leader {
     /// Starts a service with two shards for each peer.
     fn new(peers: u8, ownership: Ownership) -> Self {
-        let world = World::with_service(statemachine::FEATURE_LEVEL, peers, u32::from(peers) * 2, ownership);
+        let world = World::with_service(peers, u32::from(peers) * 2, ownership);
         Self::of(world, peers)
     }
 

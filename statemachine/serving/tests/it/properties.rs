@@ -218,7 +218,7 @@ fn check(world: &World, script: &[(Fault, u64)]) -> Result<(), TestCaseError> {
 }
 
 fn world(ownership: Ownership) -> World {
-    let mut world = World::with_service(statemachine::FEATURE_LEVEL, PEERS, SHARDS, ownership);
+    let mut world = World::with_service(PEERS, SHARDS, ownership);
     world.now_ms += 600_000;
     world
 }

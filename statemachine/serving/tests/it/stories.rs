@@ -523,19 +523,16 @@ fn flapping_peers_cause_few_bounded_writes() {
 }
 
 #[test]
-fn nothing_is_written_without_peers_or_below_the_level() {
-    let old = World::with_service(4, 1, 2, Ownership::Affinity);
-    let unowned = World::with_service(statemachine::FEATURE_LEVEL, 0, 2, Ownership::Affinity);
-    for (mut leader, overdue) in [(Leader::of(old, 1), 2), (Leader::of(unowned, 0), 0)] {
-        leader.report(0).obstacles = vec![obstacle(ObstacleKind::Failing)];
-        leader.wait(20_000);
-        assert_eq!((leader.overdue(), leader.versions.len()), (overdue, 0));
-    }
+fn nothing_is_written_without_peers() {
+    let mut leader = Leader::of(World::with_service(0, 2, Ownership::Affinity), 0);
+    leader.report(0).obstacles = vec![obstacle(ObstacleKind::Failing)];
+    leader.wait(20_000);
+    assert_eq!((leader.overdue(), leader.versions.len()), (0, 0));
 }
 
 #[test]
 fn namespace_that_awaits_its_first_deploy_is_no_alarm_until_its_service_runs() {
-    let world = World::with_service(statemachine::FEATURE_LEVEL, 0, 2, Ownership::Exclusive);
+    let world = World::with_service(0, 2, Ownership::Exclusive);
     let mut leader = Leader::of(world, 0);
     let outage = leader.judge().outage(leader.world.shard(0)).unwrap();
     assert!(outage.awaits_first_deploy && !outage.is_notable(leader.world.mesh().settings(), leader.wall_ms()));

@@ -94,7 +94,7 @@ pub fn create(shards: u32, ownership: Ownership) -> CreateServiceNamespace {
 }
 
 impl World {
-    pub fn at_level(feature_level: u32) -> Self {
+    fn empty() -> Self {
         let mut world = Self {
             state: State::default(),
             now_ms: 1_700_000_000_000,
@@ -104,14 +104,14 @@ impl World {
             cluster: "c1".parse().unwrap(),
             timeline: TimelineId(1),
             settings: statemachine::record::Settings::default().overrides(),
-            feature_level,
+            feature_level: statemachine::FEATURE_LEVEL,
         });
         world
     }
 
     /// Returns a mesh in which live peers own all shards.
-    pub fn with_service(level: u32, peers: u8, shards: u32, ownership: Ownership) -> Self {
-        let mut world = Self::at_level(level);
+    pub fn with_service(peers: u8, shards: u32, ownership: Ownership) -> Self {
+        let mut world = Self::empty();
         world.create_namespace(create(shards, ownership));
         (0..peers).for_each(|peer| world.start(peer));
         world.repair();
@@ -120,7 +120,7 @@ impl World {
 
     /// Returns a mesh whose owners were registered by an operator, and send no heartbeats.
     pub fn with_registered_peers(peers: u8, shards: u32) -> Self {
-        let mut world = Self::at_level(statemachine::FEATURE_LEVEL);
+        let mut world = Self::empty();
         for peer in 0..peers {
             world.run(RegisterPeer {
                 id: peer_id(peer),
@@ -134,7 +134,7 @@ impl World {
 
     /// Returns a mesh in which `p0` owns all 16 shards of an elastic namespace.
     pub fn with_elastic_namespace() -> Self {
-        let mut world = Self::at_level(statemachine::FEATURE_LEVEL);
+        let mut world = Self::empty();
         world.run(CreateElasticNamespace {
             create: create(0, Ownership::Affinity),
             elastic: Elastic::default(),

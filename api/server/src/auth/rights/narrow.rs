@@ -3,9 +3,8 @@
 use std::{borrow::Cow, collections::BTreeSet, sync::Arc};
 
 use statemachine::{
-    Change, Command, Event, Handler as _, LimitedChange, MeshState, OperationId, Outcome, PeerId, PlanId, Record,
-    RecordedUnit, Unit,
-    record::{Approvers, Guardrail, Kind, PlanBody, Rebalancer},
+    Change, Command, Event, LimitedChange, MeshState, OperationId, Outcome, PeerId, PlanId, Record, RecordedUnit, Unit,
+    record::{Guardrail, Kind, PlanBody, Rebalancer},
     selector::Selector,
 };
 
@@ -44,13 +43,7 @@ impl Reach {
             }
             _ => return command,
         };
-        // A change that needs no approval must also work before an upgrade is finalized.
-        match change.min_feature_level() > mesh.feature_level().max(4)
-            && change.namespace_approvers(mesh) == Approvers::None
-        {
-            true => command,
-            false => change.into(),
-        }
+        change.into()
     }
 
     /// Returns true if a guardrail names no peer or namespace outside the reach.

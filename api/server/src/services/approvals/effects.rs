@@ -42,8 +42,7 @@ pub(crate) fn approval(mesh: &MeshState, approval: &Approval) -> (v1::Approval, 
                 _ => None,
             });
         }
-        Err(statemachine::Rejection::ApprovalStale { why, .. }) => message.stale_because = why,
-        Err(other) => message.stale_because = other.detail(),
+        Err(stale) => message.stale_because = stale.to_string(),
     }
     (message, retained)
 }

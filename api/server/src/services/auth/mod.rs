@@ -201,11 +201,7 @@ impl Api {
         let token_end_s = principal.expires_s.filter(|_| !principal.is_sign_in);
         let credential_ms = token_end_s.map_or(u64::MAX, |end| end.saturating_mul(1000));
         let expires_ms = now_ms.saturating_add(lifetime_ms).min(credential_ms);
-        let secret = Secret::random(if self.core.reads_long_credentials() {
-            &principal.rules
-        } else {
-            &[]
-        })?;
+        let secret = Secret::random(&principal.rules)?;
         let begin = BeginSession {
             id: secret.id(),
             held: session::to_session_scope(principal.scope),

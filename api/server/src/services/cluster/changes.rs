@@ -6,8 +6,8 @@ use std::{collections::BTreeMap, time::Duration};
 
 use proto::codes::Code;
 use statemachine::{
-    ApplyOutcome, ChangeNodes, Conditions, Entry, Idempotency, NodeAction, Origin, Outcome, RecordChange, Rejection,
-    Request, audit::request_hash, cluster::NoteKind, protection, record::Approvers,
+    ApplyOutcome, ChangeNodes, Conditions, Entry, Handler as _, Idempotency, NodeAction, Origin, Outcome, RecordChange,
+    Rejection, Request, audit::request_hash, cluster::NoteKind, protection, record::Approvers,
 };
 use tokio::time::Instant;
 use tonic::Response;
@@ -22,10 +22,6 @@ use crate::{
 
 /// Timeout for auditing a node-local action.
 const AUDIT_TIMEOUT: Duration = Duration::from_secs(3);
-/// The first feature level at which these changes are audited.
-const AUDIT_LEVEL: u32 = 2;
-/// The first feature level at which these changes may need approval.
-const APPROVALS_LEVEL: u32 = 3;
 
 /// A requested change.
 pub(super) struct Change {
@@ -168,9 +164,6 @@ impl Api {
         if self.core.is_standby() {
             return self.admit_change_locally(&rpc.call, change).await;
         }
-        if self.core.handle.view().state().mesh.feature_level() < AUDIT_LEVEL {
-            return Ok(ChangeMode::New);
-        }
         let request = self.audit_request(rpc, change)?;
         let committed = self.core.handle.propose(request, rpc.call.deadline).await?;
         // An active cluster without its lease must also be able to replace a node.
@@ -256,11 +249,10 @@ impl Api {
 
     /// Returns true if the same change was already requested with the same idempotency key.
     fn is_retry<T>(&self, rpc: &ServiceRequest<T>, change: &Change) -> Result<bool, Error> {
-        let view = self.core.handle.view();
-        let mesh = &view.state().mesh;
-        if change.idempotency.is_none() || mesh.feature_level() < AUDIT_LEVEL {
+        if change.idempotency.is_none() {
             return Ok(false);
         }
+        let view = self.core.handle.view();
         let stamp = self.core.stamp(view.state());
         let preview = statemachine::preview(view.state(), &self.audit_request(rpc, change)?.stamp(stamp));
         let ApplyOutcome::Recorded(recorded) = &preview.outcome else {
@@ -292,9 +284,7 @@ impl Api {
     /// Audits a node-local action on a best-effort basis. It must not block for long, because operators use these
     /// actions during outages.
     pub(super) async fn audit_best_effort<T>(&self, rpc: &ServiceRequest<T>, change: &Change) -> Result<(), Error> {
-        let handle = &self.core.handle;
-        let has_trail = self.core.is_standby() || handle.view().state().mesh.feature_level() >= AUDIT_LEVEL;
-        if !has_trail || !handle.status().quorum.ok {
+        if !self.core.handle.status().quorum.ok {
             return Ok(());
         }
         let deadline = rpc.call.deadline.min(Instant::now() + AUDIT_TIMEOUT);
@@ -335,14 +325,19 @@ impl Api {
 
     fn audit_request<T>(&self, rpc: &ServiceRequest<T>, change: &Change) -> Result<Request, Error> {
         let call = &rpc.call;
-        let (action, subject) = (change.action, change.subject.clone());
-        let level = self.core.handle.view().state().mesh.feature_level();
-        let command = match level >= APPROVALS_LEVEL {
-            true => {
-                let terms = change.terms.clone();
-                ChangeNodes { action, subject, terms }.into()
+        let command = ChangeNodes {
+            action: change.action,
+            subject: change.subject.clone(),
+            terms: change.terms.clone(),
+        };
+        // A mesh of the first release can leave its level only after a lost member has been removed at that level.
+        let command = match self.core.handle.view().state().mesh.feature_level() < command.min_feature_level() {
+            true => RecordChange {
+                action: command.action,
+                subject: command.subject,
             }
-            false => RecordChange { action, subject }.into(),
+            .into(),
+            false => command.into(),
         };
         Ok(Request {
             origin: Origin {

@@ -1,10 +1,10 @@
 //! History compaction and feature levels.
 
 use proto::v1;
-use raft::{View, status::Member};
+use raft::{LevelSupport, View};
 use statemachine::{
-    ApprovalId, ClusterId, Command, CompactHistory, FinalizeUpgrade, MeshState, Rejection, Revision,
-    plan::retention::needed_for_pause_ms, record::ClusterPhase,
+    ApprovalId, Command, CompactHistory, FinalizeUpgrade, MeshState, Rejection, Revision,
+    plan::retention::needed_for_pause_ms,
 };
 use tonic::{Request, Response, Status};
 
@@ -101,82 +101,29 @@ impl Api {
     }
 
     pub(super) fn upgrade_response(&self, view: &View) -> Response<v1::Upgrade> {
-        let (levels, blockers) = self.levels(view);
+        let (support, current) = (self.level_support(view), view.state().mesh.feature_level());
+        let mut blockers = support.blockers(support.highest());
+        if blockers.is_empty() && support.highest() <= current {
+            blockers.push(format!("feature level {current} is the highest that the nodes know"));
+        }
+
+        let nodes = support.members.iter().map(|member| v1::upgrade::NodeLevel {
+            node: member.node.0,
+            version: member.version.clone(),
+            feature_level: member.level,
+        });
         let response = v1::Upgrade {
-            feature_level: view.state().mesh.feature_level(),
-            possible: self.possible_level(view, &levels),
-            nodes: levels,
+            feature_level: current,
+            possible: support.possible(),
+            nodes: nodes.collect(),
             blockers,
         };
         self.respond_at(view.position().revision, response)
     }
 
-    /// Returns the feature level of each other enrolled cluster that is not in maintenance.
-    ///
-    /// A cluster without contact counts with the mesh's current level.
-    fn remote_levels(&self, view: &View) -> Vec<(ClusterId, u32)> {
-        let (mesh, reported) = (&view.state().mesh, self.core.replication.feature_levels());
-        let others = mesh.clusters_after(None).filter(|cluster| {
-            cluster.id != self.core.cluster
-                && cluster.state != ClusterPhase::Maintenance
-                && mesh.enrolled(&cluster.id).is_some()
-        });
-        let levels = others.map(|cluster| {
-            let found = reported.iter().find(|(id, _)| *id == cluster.id).cloned();
-            found.unwrap_or_else(|| (cluster.id.clone(), mesh.feature_level()))
-        });
-        levels.collect()
-    }
-
-    /// Returns the highest level that all members and all other clusters support.
-    fn possible_level(&self, view: &View, members: &[v1::upgrade::NodeLevel]) -> u32 {
-        let remote = self.remote_levels(view).into_iter().map(|(_, level)| level);
-        members
-            .iter()
-            .map(|node| node.feature_level)
-            .chain(remote)
-            .min()
-            .unwrap_or_default()
-    }
-
-    /// Returns each member's supported level, and the reasons why the level cannot be raised.
-    fn levels(&self, view: &View) -> (Vec<v1::upgrade::NodeLevel>, Vec<String>) {
-        let (state, current) = (view.state(), view.state().mesh.feature_level());
-        let mut blockers = Vec::new();
-        let members = self.core.handle.status().members;
-        let levels = members.iter().map(|member| {
-            let facts = state.cluster.node(member.node);
-            if facts.is_none() {
-                blockers.push(blocker(member, "has not reported its version yet"));
-            }
-            v1::upgrade::NodeLevel {
-                node: member.node.0,
-                version: facts.map(|facts| facts.version.clone()).unwrap_or_default(),
-                feature_level: facts.map_or(0, |facts| facts.feature_level),
-            }
-        });
-        let levels: Vec<_> = levels.collect();
-        let highest = levels.iter().map(|node| node.feature_level).max().unwrap_or_default();
-        for (member, node) in members.iter().zip(&levels) {
-            let (version, level) = (&node.version, node.feature_level);
-            if (1..highest).contains(&level) {
-                let why = format!("runs {version}, which goes up to feature level {level}; others go up to {highest}");
-                blockers.push(blocker(member, &why));
-            }
-        }
-        for (cluster, level) in self
-            .remote_levels(view)
-            .into_iter()
-            .filter(|(_, level)| *level < highest)
-        {
-            blockers.push(format!(
-                "cluster {cluster} is only known to support feature level {level}; upgrade it, or restore contact"
-            ));
-        }
-        if blockers.is_empty() && highest <= current {
-            blockers.push(format!("feature level {current} is the highest that the nodes know"));
-        }
-        (levels, blockers)
+    fn level_support(&self, view: &View) -> LevelSupport {
+        let reported = self.core.replication.feature_levels();
+        self.core.handle.level_support(view, &reported)
     }
 
     pub(super) async fn finalize(
@@ -211,9 +158,8 @@ impl Api {
     async fn target_level(&self, call: &Call, requested: u32) -> Result<u32, Error> {
         let view = self.core.read_active(call.deadline).await?;
         let current = view.state().mesh.feature_level();
-        let (levels, blockers) = self.levels(&view);
-        let possible = self.possible_level(&view, &levels);
-        let highest = levels.iter().map(|node| node.feature_level).max().unwrap_or_default();
+        let support = self.level_support(&view);
+        let (possible, highest) = (support.possible(), support.highest());
         // The default is the level of the newest release in the cluster, so that an outdated node is reported instead
         // of lowering it.
         let to = if requested == 0 {
@@ -236,18 +182,9 @@ impl Api {
             self.leader_status()?;
         }
         let measure = (format!("feature level {possible}"), format!("feature level {to}"));
-        Err(Error::rule("upgrade_incomplete", blockers.join("; "), measure)
-            .hint("run the newer program on every node first; `mesh upgrade status` shows the remaining nodes"))
-    }
-}
-
-/// Describes a node that blocks an upgrade. A read-only node does so too, because it applies the same log.
-fn blocker(member: &Member, why: &str) -> String {
-    match member.read_only {
-        true => format!(
-            "read-only node {} {why} (upgrade and start it, or remove it)",
-            member.node
-        ),
-        false => format!("node {} {why}", member.node),
+        Err(
+            Error::rule("upgrade_incomplete", support.blockers(to).join("; "), measure)
+                .hint("run the newer program on every node first; `mesh upgrade status` shows the remaining nodes"),
+        )
     }
 }

@@ -10,7 +10,7 @@ use proto::v1::{self, config_service_server::ConfigService};
 use raft::View;
 use statemachine::{
     ConfigChange, Record, RecordedUnit, Rejection, Revision, RollbackConfig, SetConfig, SetConfigWithWitness,
-    record::{Config, Definition, EXTRA_WEIGHT, Kind, Overrides, Settings, definition},
+    record::{Config, Definition, EXTRA_WEIGHT, Kind, Overrides, Settings},
 };
 use tonic::{Request, Response, Status};
 
@@ -76,10 +76,9 @@ impl ConfigService for Api {
                 if value.is_some_and(|weight| weight > 0) {
                     check_scorer(&name, &scorers)?;
                 }
-                let stored = definition(&name).map_or(name, |found| found.stored_name().to_owned());
                 match value {
-                    Some(value) => drop(command.set.insert(stored, value)),
-                    None => command.reset.push(stored),
+                    Some(value) => drop(command.set.insert(name, value)),
+                    None => command.reset.push(name),
                 }
             }
             if let Some(witness) = witness {

@@ -40,7 +40,7 @@ impl TicketChange {
         self.actions.is_none() && self.pattern.is_none()
     }
 
-    /// Returns the command for this change and that of the other settings. Only this change needs feature level 6.
+    /// Returns the command for this change and that of the other settings.
     pub(super) fn together_with(self, others: ConfigChange) -> Command {
         if self.is_empty() {
             return others.into();

@@ -66,8 +66,8 @@ pub(super) fn of_unchecked_peers(mesh: &MeshState, namespace: &Namespace) -> Opt
         namespace.id,
         describe(List::Keys.flag(), declared)
     );
-    let detail = format!("{first} has reported no rules, as older agents and programs with an SDK do not");
-    let hint = "check how such a peer finds its keys. An agent reports its rules once it is upgraded and restarted";
+    let detail = format!("{first} has reported no rules, as programs with an SDK do not");
+    let hint = "check how such a peer finds its keys. An agent that joined before the last upgrade reports its rules once it is restarted";
     let found = finding("REQUEST_RULES_UNKNOWN", NOTICE, summary, &detail, hint);
     Some(in_namespace(found, namespace))
 }

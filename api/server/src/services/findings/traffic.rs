@@ -131,7 +131,7 @@ fn of_keyless(mesh: &MeshState, service: &str, traffic: &Traffic) -> Option<Find
             .map(|own| &own.rules.keys),
         Source::Proxies { keys } => Some(keys),
     };
-    // Below feature level 6, the mesh does not know a peer's rules.
+    // A program with an SDK reports no rules.
     let rule = match keys {
         Some(keys) if !keys.is_empty() => describe(List::Keys.flag(), keys),
         Some(_) | None => List::Keys.flag().to_owned(),

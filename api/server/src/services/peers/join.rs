@@ -12,7 +12,7 @@ use proto::{
 };
 use statemachine::{
     Command, JoinPeer, JoinPeerWithLease, JoinPeerWithRanges, JoinPeerWithRules, LeavePeer, MeshState, PeerId, Record,
-    Rejection, ReportCrash, ServiceId,
+    ReportCrash, ServiceId,
     presence::{ReplicatedHealth, Terms},
     record::{PeerRules, PeerSpec, WEIGHT_DEFAULT},
 };
@@ -26,18 +26,13 @@ use crate::{
     call::Call,
     mutate::MutationContext,
     services::{
-        Api, REQUEST_RULES_LEVEL,
+        Api,
         auth::forbid_caching,
         namespaces::{namespace_id, request_rules, service_id},
         presence::rollback::revision_of_mark,
     },
     wire::convert,
 };
-
-/// The feature level that introduced joining.
-pub(crate) const JOIN_LEVEL: u32 = 3;
-/// The feature level that introduced a process's own lease, the wait for its successor, and elastic namespaces.
-const RECOVERY_LEVEL: u32 = 4;
 
 #[tonic::async_trait]
 impl JoinService for Api {
@@ -58,8 +53,7 @@ impl JoinService for Api {
                 given => given.unwrap_or_default(),
             };
             let leave = LeavePeer { id, secret_hash };
-            let level = self.core.handle.view().state().mesh.feature_level();
-            Ok(match message.crashed && level >= RECOVERY_LEVEL {
+            Ok(match message.crashed {
                 true => ReportCrash { leave, keep_for_ms }.into(),
                 false => leave.into(),
             })
@@ -122,19 +116,6 @@ impl Api {
         let (accepts_ranges, mark) = (message.accepts_ranges, std::mem::take(&mut message.history_mark));
         let requests = peer_rules(&message)?;
         let (id, spec) = self.name_and_spec(&service, &nonce, message)?;
-        let wanted_level = if requests.is_some() {
-            REQUEST_RULES_LEVEL
-        } else {
-            JOIN_LEVEL
-        };
-        let current = self.feature_level(call, wanted_level).await?;
-        if current < JOIN_LEVEL {
-            return Err(Rejection::FeatureLevelTooLow {
-                needed: JOIN_LEVEL,
-                current,
-            }
-            .into());
-        }
         if self.core.is_leader() && !context.is_dry_run() {
             self.count_join(call, &service)?;
             self.check_joiner_history(call, &service, &id, &mark).await?;
@@ -150,7 +131,7 @@ impl Api {
             credential_issued_s: call.principal.issued_s,
         };
         let command: Command = match (requests, lease_ms) {
-            (Some(requests), _) if current >= REQUEST_RULES_LEVEL => JoinPeerWithRules {
+            (Some(requests), _) => JoinPeerWithRules {
                 join,
                 lease_ms,
                 accepts_ranges,
@@ -158,7 +139,6 @@ impl Api {
                 last_heartbeat: revision_of_mark(&mark),
             }
             .into(),
-            _ if current < RECOVERY_LEVEL => join.into(),
             _ if accepts_ranges => JoinPeerWithRanges { join, lease_ms }.into(),
             (_, Some(lease_ms)) => JoinPeerWithLease { join, lease_ms }.into(),
             (_, None) => join.into(),

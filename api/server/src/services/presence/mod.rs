@@ -18,8 +18,8 @@ use proto::v1::{self, presence_service_server::PresenceService};
 use statemachine::{
     ClusterId, MeshState, PeerId, Revision,
     presence::{
-        Condition, HeartbeatState, KEEPING_LEVEL, MassSilence, RangeLoad, ReplicatedHealth, Report,
-        SUCCESSOR_INTERVAL_MS, TELEMETRY_MAX, TELEMETRY_NAME_BYTES_MAX, Terms,
+        Condition, HeartbeatState, MassSilence, RangeLoad, ReplicatedHealth, Report, SUCCESSOR_INTERVAL_MS,
+        TELEMETRY_MAX, TELEMETRY_NAME_BYTES_MAX, Terms,
     },
     record::{Health, Peer, Topology},
 };
@@ -116,8 +116,7 @@ impl Api {
                 true => lease_ms + keeping_ms,
                 false => lease_ms,
             })),
-            keeping_lease: (keeping_ms > 0 && mesh.feature_level() >= KEEPING_LEVEL)
-                .then(|| convert::duration(keeping_ms)),
+            keeping_lease: (keeping_ms > 0).then(|| convert::duration(keeping_ms)),
             view_revision: view.position().revision.0,
             next: Some(convert::duration(next_ms)),
             health: health(peer.health).into(),

@@ -1,6 +1,5 @@
 //! The creation and the settings of elastic namespaces, and joins of their services.
 
-use meshkit_api_server::Config;
 use serde_json::json;
 
 use super::{KEY, create, join, orders, ranges};
@@ -39,16 +38,6 @@ async fn invalid_elastic_settings_are_refused() {
     let locate = "/meshkit/shards:locate?namespace=n&key=k";
     let problem = world.call(READ, "GET", locate, None).await.refused(404, "not_found");
     assert_eq!(problem["detail"], "the key has no shard: namespace `n` is creating");
-}
-
-#[tokio::test]
-async fn before_the_upgrade_is_finalized_only_fixed_namespaces_exist() {
-    let world = World::at_level(1, Config::default(), 3).await;
-    let elastic = create(&world, json!({ "id": "n", "service": "shop" })).await;
-    elastic.refused(409, "feature_level_too_low");
-    let fixed = json!({ "id": "n", "service": "shop", "shards": 1 });
-    create(&world, fixed).await.expect(200);
-    join(&world, "a", true).await.expect(200);
 }
 
 #[tokio::test]

@@ -1,17 +1,13 @@
 //! The key with which peers prove that a forwarded request is theirs.
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
-use statemachine::FinalizeUpgrade;
 
 use super::{
     Caller,
     confinement::{delete_carts, serve},
     create, orders,
 };
-use crate::{
-    shards::propose,
-    world::{OBSERVE, World},
-};
+use crate::world::{OBSERVE, World};
 
 fn path(namespace: &str) -> String {
     format!("/meshkit/namespaces/{namespace}/forwarding-key")
@@ -75,27 +71,4 @@ async fn key_differs_between_meshes_and_between_lives_of_a_name() {
         keys.push(key(&Caller::service(&world, "bank"), "carts").await);
     }
     assert_eq!(std::collections::BTreeSet::from_iter(keys).len(), 4);
-}
-
-#[tokio::test]
-async fn namespace_from_before_level_6_gets_a_key_after_the_upgrade() {
-    let world = World::at_level(1, Default::default(), 5).await;
-    let service = orders(&world).await;
-    let before = world.leader().handle.view().position();
-    assert_eq!(
-        service.get(&path("orders")).await.json()["code"],
-        "feature_level_too_low"
-    );
-    assert_eq!(world.leader().handle.view().position(), before);
-
-    propose(
-        &world,
-        FinalizeUpgrade {
-            mesh: "m1".parse().unwrap(),
-            to: 6,
-        }
-        .into(),
-    )
-    .await;
-    key(&service, "orders").await;
 }

@@ -190,29 +190,6 @@ async fn keys_change_only_after_their_peers_are_dead_and_those_cannot_return() {
 }
 
 #[tokio::test]
-async fn below_level_6_rules_cannot_be_declared_and_a_join_ignores_them() {
-    let world = World::at_level(1, Default::default(), 5).await;
-    let service = orders(&world).await;
-    let admin = Caller::admin(&world);
-    let keys = json!({ "keys": ["path:2"] });
-
-    let create = json!({ "id": "carts", "shards": 2, "requests": keys });
-    for response in [
-        declare(&admin, keys.clone()).await,
-        admin.post("/meshkit/namespaces", create).await,
-    ] {
-        assert_eq!(response.json()["code"], "feature_level_too_low");
-    }
-    admin
-        .post(POLICY, json!({ "policy": {}, "requests": {} }))
-        .await
-        .expect(200);
-    join(&service, "a", keys).await.expect(200);
-    let view = world.leader().handle.view();
-    assert_eq!(view.state().mesh.peer(&"a".parse().unwrap()).unwrap().requests(), None);
-}
-
-#[tokio::test]
 async fn peers_that_disagree_on_an_undeclared_list_are_a_critical_finding() {
     let world = World::one().await;
     let service = orders(&world).await;

@@ -145,18 +145,6 @@ async fn join_rate_is_limited_per_service() {
 }
 
 #[tokio::test]
-async fn joining_and_service_namespaces_need_feature_level_three() {
-    let world = World::at_level(1, Config::default(), 2).await;
-    let namespace = json!({ "id": "orders", "shards": 1, "service": "orders" });
-    for (path, body) in [(JOIN, process("a", 1)), ("/meshkit/namespaces", namespace)] {
-        world
-            .call(ADMIN, "POST", path, Some(body))
-            .await
-            .refused(409, "feature_level_too_low");
-    }
-}
-
-#[tokio::test]
 async fn thousand_pods_with_a_router_each_fit_the_default_limits() {
     let world = World::one().await;
     let pod = orders(&world).await;

@@ -1,6 +1,5 @@
 //! Creating, reading and deciding plans.
 
-use meshkit_api_server::Config;
 use proto::v1::{self, rebalance_service_client::RebalanceServiceClient};
 use serde_json::json;
 use statemachine::{
@@ -212,44 +211,6 @@ async fn unknown_and_malformed_names_are_refused() {
             world.call(READ, "GET", &path, None).await.refused(status, code);
         }
     }
-}
-
-#[tokio::test]
-async fn below_feature_level_3_every_node_refuses_and_names_the_upgrade() {
-    let world = skewed(World::at_level(3, Config::default(), 2).await).await;
-    for node in [world.leader_number(), world.follower_number()] {
-        for (verb, path, body) in [
-            ("POST", PLANS, Some(json!({}))),
-            ("POST", PLANS, Some(json!({ "dryRun": true }))),
-            ("POST", "/meshkit/rebalance-plans/rp-1:approve", Some(json!({}))),
-            ("GET", "/meshkit/rebalancer", None),
-            ("GET", "/meshkit/rebalancer:explain", None),
-            (
-                "PATCH",
-                "/meshkit/config",
-                Some(json!({ "settings": { "rebalance.weight.disk": 1 } })),
-            ),
-        ] {
-            let problem = world
-                .at(node, ADMIN, verb, path, body)
-                .await
-                .refused(409, "feature_level_too_low");
-            assert!(text(&problem["hint"]).contains("mesh upgrade finalize"), "{problem}");
-        }
-    }
-    let path = "/meshkit/namespaces/orders:policy";
-    post(&world, ADMIN, path, json!({ "rebalance": { "band": 15 } }))
-        .await
-        .refused(409, "feature_level_too_low");
-    let defaults = &get(&world, "/meshkit/namespaces/orders").await["rebalance"];
-    post(
-        &world,
-        ADMIN,
-        path,
-        json!({ "policy": { "movesMax": 3 }, "rebalance": defaults }),
-    )
-    .await
-    .expect(200);
 }
 
 #[tokio::test]

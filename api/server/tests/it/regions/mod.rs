@@ -28,7 +28,11 @@ fn soon() -> Instant {
 
 /// Returns an active and a seeded passive cluster with these numbers of nodes.
 pub async fn pair(active: u64, passive: u64) -> (World, World) {
-    let a = World::new(active, Default::default()).await;
+    beside(World::new(active, Default::default()).await, passive).await
+}
+
+/// Gives an active cluster a seeded passive one with this number of nodes.
+pub async fn beside(a: World, passive: u64) -> (World, World) {
     let b = a.second_region(passive).await;
     enroll(&a).await;
     introduce(&b).await;

@@ -1,10 +1,7 @@
 //! The role that an operator chooses for a new node: read-only, or a learner that may be promoted.
 
 use raft::Status;
-use statemachine::{
-    ApplyOutcome, NodeId, Rejection, Stamp,
-    cluster::{self, READ_ONLY_LEVEL},
-};
+use statemachine::{ApplyOutcome, NodeId, Stamp, cluster};
 
 use crate::{
     Error,
@@ -17,10 +14,6 @@ impl Api {
     pub(super) fn check_role(&self, node: NodeId, read_only: bool, status: &Status) -> Result<(), Error> {
         if !read_only {
             return Ok(self.core.handle.check_may_vote(node)?);
-        }
-        let (needed, current) = (READ_ONLY_LEVEL, self.core.handle.view().state().mesh.feature_level());
-        if current < needed {
-            return Err(Rejection::FeatureLevelTooLow { needed, current }.into());
         }
         if status.members.iter().any(|member| member.node == node && member.voter) {
             let detail = format!("cannot make node {node} read-only: it is a voter");
