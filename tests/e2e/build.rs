@@ -3,11 +3,12 @@
 //! libtest cannot skip a test at run time, so a test declares its prerequisite at compile time:
 //! `#[cfg_attr(missing = "namespaces", ignore = "needs namespaces")]`. CONTRIBUTING.md describes the names.
 
-const PREREQUISITES: [&str; 15] = [
+const PREREQUISITES: [&str; 16] = [
     "age",
     "api",
     "chromium",
     "contract",
+    "litestream",
     "mounts",
     "namespaces",
     "prometheus",
