@@ -3,10 +3,10 @@
 
 Run it once for each release, after scripts/released.sh, which builds that release's programs. They write everything here: a
 mesh is created, every command is applied once and refused once, and the resulting files are kept. A second mesh has two
-regions and a witness, a third has running peers, and a fourth has had outages. Tests only read the files.
-This script refuses to replace an existing folder.
+regions and a witness, a third has running peers, a fourth has had outages, and a fifth has a store of keys' databases.
+Tests only read the files. This script refuses to replace an existing folder.
 
-  scripts/fixtures.py            takes about ten minutes; needs Python 3.10, cargo, git and openssl
+  scripts/fixtures.py            takes about 15 minutes; needs Python 3.10, cargo, git, openssl and Litestream
 """
 
 import contextlib
@@ -26,8 +26,10 @@ import urllib.parse
 sys.dont_write_bytecode = True
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parent / "fixtures"))
 
+import databases
 import fleet
 import regions
+import rules
 import services
 import serving
 from driver import (CLUSTER, PROGRAMS, ROOT, TARGET, UNFLUSHED, Caller, Node, credentials, directory, mesh, packed, run, say, until)
@@ -45,7 +47,7 @@ peers.uncordon peers.undrain sessions.begin sessions.end sessions.revoke shards.
 shards.enable shards.move shards.pause shards.place_copies shards.resume upgrade.finalize
 peers.join peers.leave rebalance.advance rebalance.approve rebalance.cancel rebalance.plan rebalance.reject rebalance.rollback
 credentials.revoke revocations.lift serving.observe
-""".split()
+""".split() + rules.ACTIONS
 
 
 def peer(name, **more):
@@ -386,6 +388,7 @@ def main():
             regions.make(pathlib.Path(folder) / "regions", made)
             fleet.make(pathlib.Path(folder) / "fleet", made, sources, programs)
             serving.make(pathlib.Path(folder) / "outages", made, sources)
+            databases.make(pathlib.Path(folder) / "databases", made, sources)
         finally:
             if one.process and one.process.poll() is None:
                 one.process.kill()
@@ -418,6 +421,7 @@ transport = "auto"
     nodes(call)
     # Before any peer falls silent, which would hold the plans back.
     services.make(home, made, sources)
+    rules.make(home, made, call)
     shards(call, home, programs)
     cursors, tokens = positions(call)
     settled(call)

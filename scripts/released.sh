@@ -8,8 +8,8 @@ set -euo pipefail
 # shellcheck source=scripts/setup.sh
 . "$(dirname -- "${BASH_SOURCE[0]}")/setup.sh"
 
-version=0.4.0
-commit=0135757f11c47741f7ab351df8e1b0284541558b
+version=0.5.0
+commit=c417f564cb48c6ce7cdc197103b996c8daa01739
 programs=(meshkit-node mesh)
 kept=$MESHKIT_CACHE/meshkit-$version-${commit:0:7}-$(uname -m)
 
