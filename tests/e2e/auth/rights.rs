@@ -1,7 +1,7 @@
 //! Limited scopes on the built programs: two services share a mesh, and each team reaches only its own.
 
 use harness::{
-    Mesh, Options, Output, Programs, SOON,
+    Mesh, Options, Output, SOON,
     api::{
         audit::{audit, verify_audit},
         clients::tls,
@@ -10,10 +10,7 @@ use harness::{
         records::register,
         wire::{Caller, Reply, Wire},
     },
-    operator::{
-        restarts::stop_node,
-        shell::{run, sh, sh_in_dev},
-    },
+    operator::shell::{run, sh, sh_in_dev},
     presets::stable_leader,
     wait_until,
 };
@@ -458,27 +455,6 @@ fn everyday_commands_work_with_only_a_limited_scope() {
     }
     let refused = as_ann("shards pause carts/0").expect_code(4).unwrap();
     assert!(refused.stderr.contains(CARTS), "{refused:?}");
-}
-
-#[test]
-#[cfg_attr(missing = "released", ignore = "needs released")]
-fn released_leader_keeps_the_limit_of_a_forwarded_scope() {
-    let mut mesh = Mesh::start_as(stable_leader(), Programs::RELEASED_NODE).unwrap();
-    register(&mesh, "shared");
-    let node = follower(&mesh);
-    stop_node(&mut mesh, node);
-    mesh.restart_as(node, "meshkit-node").unwrap();
-    mesh.wait_ready(node, SOON).unwrap();
-    assert_ne!(leader(&mesh), node);
-    let ann = anonymous(&mesh, node).bearer(&token(&mesh, "ann", &format!("mesh.read {ORDERS}")));
-    let ann = ann.with("mesh-route", "forward");
-    let refused = ann
-        .call("CordonPeer", json!({ "id": "shared" }))
-        .refused("scope_missing");
-    assert!(refused.str("detail").contains(ORDERS), "{refused:?}");
-    run(&mesh, "namespaces create orders --service orders --shards 1 --wait");
-    ann.call("PauseShard", json!({ "namespace": "orders", "shard": 0 }))
-        .ok();
 }
 
 #[test]

@@ -1,9 +1,10 @@
-//! The contract of each release, as its own programs wrote it. `scripts/fixtures.py` made the files in
-//! `tests/released/<version>`, and they never change.
+//! The stored files of each release, and the contract of the latest one, as their own programs wrote them.
+//! `scripts/fixtures.py` made the files in `tests/released/<version>`, and they never change.
+//!
+//! Only the tests in [`upgrade`] run the latest release's programs.
 
 mod checksums;
 mod contract;
-mod elastic;
 mod layer;
 mod stored_files;
 mod upgrade;
@@ -18,6 +19,7 @@ use std::{
 use harness::{Output, Programs, root};
 use serde_json::Value;
 use statemachine::{
+    FEATURE_LEVEL_MIN,
     backup::{Decoder, Part},
     rows::Table,
 };
@@ -51,8 +53,13 @@ pub const FOURTH: Release = Release {
     level: 5,
 };
 
+pub const FIFTH: Release = Release {
+    version: "0.5.0",
+    level: 6,
+};
+
 /// The release whose programs `scripts/released.sh` builds.
-pub const LATEST: Release = FOURTH;
+pub const LATEST: Release = FIFTH;
 
 /// Defines one test per release for each of these functions, which take a [`Release`].
 /// `from SECOND:` leaves out the earlier releases.
@@ -71,6 +78,10 @@ macro_rules! for_each_release {
     };
     (@FOURTH $($test:tt)*) => {
         $crate::release::for_each_release!(@one release_0_4_0 FOURTH $($test)*);
+        $crate::release::for_each_release!(@FIFTH $($test)*);
+    };
+    (@FIFTH $($test:tt)*) => {
+        $crate::release::for_each_release!(@one release_0_5_0 FIFTH $($test)*);
     };
     (@one $name:ident $release:ident $(#[$attribute:meta])* $test:ident) => {
         #[test]
@@ -123,13 +134,13 @@ impl Release {
     }
 }
 
-/// Returns true if `found` contains all of `wanted`, which is JSON from the release. Tokens are opaque and not
-/// compared.
+/// Returns true if `found` contains all of `wanted`, which is JSON from the release. It does not compare tokens, which
+/// are opaque, or sentences, which a release may reword.
 pub fn includes(found: &Value, wanted: &Value) -> bool {
     match (found, wanted) {
         (Value::Object(found), Value::Object(wanted)) => wanted
             .iter()
-            .filter(|(name, _)| *name != "token")
+            .filter(|(name, _)| !["token", "detail", "doc"].contains(&name.as_str()))
             .all(|(name, wanted)| found.get(name).is_some_and(|found| includes(found, wanted))),
         // Named items, such as settings, are a set that later releases add to.
         (Value::Array(found), Value::Array(wanted))
@@ -173,6 +184,20 @@ pub fn signed(folder: &Path, subject: &str, scope: &str) -> String {
     let line = line.into_iter().chain(["--subject", subject, "--scope", scope]);
     Programs::find().unwrap().node(line).ok().unwrap();
     fs::read_to_string(out).unwrap().trim().to_owned()
+}
+
+/// Asserts that a serving mesh with a release's data has raised its level by itself, if that was too low, and no further
+/// than it had to.
+pub fn level_is_raised_only_as_needed(release: Release, run: impl Fn(&str) -> Output) {
+    let json = |line: &str| run(&format!("{line} -o json")).ok().unwrap().json().unwrap();
+    assert_eq!(
+        json("upgrade status")["featureLevel"],
+        release.level.max(FEATURE_LEVEL_MIN)
+    );
+
+    let raises = json("audit list --action upgrade.finalize --actor system:upgrade");
+    let count = raises["items"].as_array().unwrap().len();
+    assert_eq!(count, usize::from(release.level < FEATURE_LEVEL_MIN), "{raises}");
 }
 
 /// Asserts that today's `mesh` shows the items that the release's showed. `lists` has them by command.

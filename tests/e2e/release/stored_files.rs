@@ -2,16 +2,14 @@
 //! audit export, tokens, cursors, a shard map, configuration and keys. The release's own programs made the files
 //! (`scripts/fixtures.py`).
 
+mod databases;
 mod fixed_addresses;
 mod fleet;
 mod outages;
 mod regions;
+mod rules;
 
-use std::{
-    collections::BTreeMap,
-    fs,
-    path::{Path, PathBuf},
-};
+use std::{collections::BTreeMap, fs, path::PathBuf};
 
 use api_client::shards::{Options, ShardMap};
 use harness::{
@@ -29,40 +27,44 @@ use harness::{
 };
 use serde_json::Value;
 use statemachine::{
-    self as sm, ClusterId, FEATURE_LEVEL,
+    self as sm, ClusterId, FEATURE_LEVEL, FEATURE_LEVEL_MIN,
     backup::{Encoder, Header, Row, TABLES},
     record::{Overrides, PeerSpec},
 };
 
 use super::{
-    FIRST, LATEST, RELEASED_MESH_ID, Release, SECOND, for_each_release, history, includes, lists_are_kept,
-    manifest_changes_nothing, signed,
+    FIFTH, FOURTH, LATEST, RELEASED_MESH_ID, Release, SECOND, for_each_release, history, includes,
+    level_is_raised_only_as_needed, lists_are_kept, manifest_changes_nothing, signed,
 };
 
 const CLUSTER: &str = "main";
 
 for_each_release!(
-    #[cfg_attr(missing = "released", ignore = "needs released")]
     a_killed_nodes_log_replays_to_the_same_state,
     a_stopped_nodes_directory_is_opened,
     a_backup_is_verified_and_restored,
     an_export_of_the_trail_is_verified,
-    configuration_files_are_read,
+    a_configuration_with_every_key_is_read,
 );
 
-for_each_release!(from SECOND: plans_policies_joined_peers_and_revocations_are_kept);
-for_each_release!(from FOURTH: an_exported_manifest_applies_without_a_change);
-
 /// Opens the released one-node mesh with the data of `state`, on free ports. Does not start the node.
-fn released(release: Release, state: &str) -> Mesh {
+pub(super) fn released(release: Release, state: &str) -> Mesh {
+    released_with(release, state, Vec::new())
+}
+
+/// Like [`released`], with variables for all nodes.
+pub(super) fn released_with(release: Release, state: &str, environment: Vec<(String, String)>) -> Mesh {
     let folder = release.folder(&["home", state]);
     let at = |name: &str| folder.path().join(name);
     let [api, raft] = free_addresses().unwrap();
-    let places = [("API", &api), ("RAFT", &raft)]
-        .into_iter()
-        .flat_map(|(section, address)| {
-            ["LISTEN", "ADVERTISE"].map(|key| (format!("MESHKIT_{section}__{key}"), address.clone()))
-        });
+    let mut config = fs::read_to_string(at("node-1/node.toml")).unwrap();
+    let written: toml::Table = config.parse().unwrap();
+    for (section, address) in [("api", &api), ("raft", &raft)] {
+        let before = written[section]["listen"].as_str().unwrap();
+        config = config.replace(&format!("{before:?}"), &format!("{address:?}"));
+    }
+    fs::write(at("node-1/node.toml"), config).unwrap();
+
     let node = Node {
         id: 1,
         pid: 0,
@@ -89,7 +91,6 @@ fn released(release: Release, state: &str) -> Mesh {
             nodes: vec![node],
         }],
     };
-    let environment = places.collect();
     Mesh::open(folder, info, environment).unwrap()
 }
 
@@ -103,7 +104,7 @@ fn stop(mesh: &mut Mesh) {
 }
 
 /// Asserts that every revision of the release's backup, including its digest, is bit-identical in this mesh.
-fn equals(release: Release, mesh: &Mesh, backup: &str) {
+pub(super) fn equals(release: Release, mesh: &Mesh, backup: &str) {
     mesh.mesh(["backup", "save", "today.backup"]).ok().unwrap();
     let today = history(&fs::read(mesh.scratch().join("today.backup")).unwrap());
     let released = history(&release.unpacked(backup));
@@ -175,21 +176,37 @@ fn watched(at: &Caller, path: &str, count: usize) -> Vec<Value> {
     panic!("{path} brought {said}")
 }
 
-/// The node was killed before it flushed any state, so today's program replays every command.
+/// The node was killed before it flushed any state, so today's program replays every command. The records are compared
+/// before and after the upgrade is finalized.
 fn a_killed_nodes_log_replays_to_the_same_state(release: Release) {
-    Programs::find().unwrap().check_released().unwrap();
     let mut mesh = released(release, "killed");
     start(&mut mesh);
+    level_is_raised_only_as_needed(release, |line| mesh.mesh(line.split(' ')));
     equals(release, &mesh, "killed.backup");
+    records_are_kept(release, &mesh);
     cursors_and_tokens_resume(release, &mesh);
-    verify_audit(&mesh);
-    mesh.mesh(["audit", "export", "today.jsonl"]).ok().unwrap();
-    for line in ["audit verify", "audit verify --file today.jsonl"] {
-        let released = mesh.run_as(Programs::RELEASED_MESH, "admin", line.split(' '));
-        released.ok().unwrap();
-    }
     shard_map_resumes(release, &mesh);
+
+    mesh.mesh(["upgrade", "finalize", "--yes"]).ok().unwrap();
+    stop(&mut mesh);
+    start(&mut mesh);
+    records_are_kept(release, &mesh);
+    verify_audit(&mesh);
     mesh.stop().unwrap();
+}
+
+/// Compares the plans, policies, joined peers, revocations, rules and settings that the release has had.
+fn records_are_kept(release: Release, mesh: &Mesh) {
+    let run = |line: &str| mesh.mesh(line.split(' '));
+    if release.level >= SECOND.level {
+        lists_are_kept(&serde_json::from_str(&release.text("lists.json")).unwrap(), run);
+    }
+    if release.level >= FOURTH.level {
+        manifest_changes_nothing(&release.text("manifest.yaml"), mesh.scratch(), run);
+    }
+    if release.level >= FIFTH.level {
+        rules::are_in_force(release, mesh);
+    }
 }
 
 /// A router serves from its cached map before it contacts the mesh, and updates the map from its token.
@@ -236,7 +253,9 @@ fn a_stopped_nodes_directory_is_opened(release: Release) {
     let written = trail(&mesh);
     assert!(written.lines().count() > 100);
     start(&mut mesh);
+    level_is_raised_only_as_needed(release, |line| mesh.mesh(line.split(' ')));
     equals(release, &mesh, "mesh.backup");
+    context_file_is_read(&mesh);
     cursors_and_tokens_resume(release, &mesh);
     let checkpoint = mesh.scratch().join("checkpoint.json");
     fs::write(&checkpoint, release.unpacked("checkpoint.json")).unwrap();
@@ -255,11 +274,8 @@ fn a_stopped_nodes_directory_is_opened(release: Release) {
         .ok()
         .unwrap();
     let plan = |mesh: &Mesh| caller(mesh, 1, Wire::H2, "operate").call("CreateRebalancePlan", serde_json::json!({}));
-    if release.version == FIRST.version {
-        plan(&mesh).refused("feature_level_too_low");
-    }
-    mesh.mesh(["upgrade", "finalize", "--yes"]).ok().unwrap();
     wait_until(SOON, "a plan for the released shards", || plan(&mesh).is_ok()).unwrap();
+    mesh.mesh(["upgrade", "finalize", "--yes"]).ok().unwrap();
     let level = mesh
         .mesh(["upgrade", "status", "-o", "json"])
         .ok()
@@ -276,54 +292,19 @@ fn a_stopped_nodes_directory_is_opened(release: Release) {
     mesh.stop().unwrap();
 }
 
-/// The node has them only in its log. They are compared before and after the upgrade is finalized.
-fn plans_policies_joined_peers_and_revocations_are_kept(release: Release) {
-    let mut mesh = released(release, "killed");
-    start(&mut mesh);
-    let lists = serde_json::from_str(&release.text("lists.json")).unwrap();
-    lists_are_kept(&lists, |line| mesh.mesh(line.split(' ')));
-    mesh.mesh(["upgrade", "finalize", "--yes"]).ok().unwrap();
-    stop(&mut mesh);
-    start(&mut mesh);
-    lists_are_kept(&lists, |line| mesh.mesh(line.split(' ')));
-    verify_audit(&mesh);
-    mesh.stop().unwrap();
+/// The node listens on another port than the release's context names, so a variable replaces its endpoints.
+fn context_file_is_read(mesh: &Mesh) {
+    let (home, api) = (mesh.scratch(), &mesh.node(1).unwrap().api);
+    fs::write(home.join("admin.jwt"), &mesh.info().tokens.admin).unwrap();
+    let context = home.join("context.toml");
+    let environment = [("MESH_CONTEXT", context.as_os_str()), ("MESH_ENDPOINTS", api.as_ref())];
+    for line in [["peers", "list"], ["context", "show"]] {
+        mesh.programs().run("mesh", line, &environment, home).ok().unwrap();
+    }
 }
 
-fn an_exported_manifest_applies_without_a_change(release: Release) {
-    let mut mesh = released(release, "killed");
-    start(&mut mesh);
-    let manifest = release.text("manifest.yaml");
-    manifest_changes_nothing(&manifest, mesh.scratch(), |line| mesh.mesh(line.split(' ')));
-    mesh.mesh(["upgrade", "finalize", "--yes"]).ok().unwrap();
-    manifest_changes_nothing(&manifest, mesh.scratch(), |line| mesh.mesh(line.split(' ')));
-    mesh.stop().unwrap();
-}
-
-#[test]
-fn read_only_nodes_and_limited_sessions_are_refused_at_level_3() {
-    let mut mesh = released(SECOND, "killed");
-    start(&mut mesh);
-    let admin = caller(&mesh, 1, Wire::H2, "admin");
-    let ann = admin
-        .clone()
-        .bearer(&signed(mesh.scratch(), "ann", "mesh.operate:service/carts"));
-    let [api, raft] = free_addresses().unwrap();
-    let member = serde_json::json!({ "id": 2, "api": api, "raft": raft, "readOnly": true });
-    admin.call("AddMember", member.clone()).refused("feature_level_too_low");
-    let refused = ann
-        .call("BeginSession", serde_json::json!({}))
-        .refused("feature_level_too_low");
-    assert!(refused.str("detail").contains("limited scopes"), "{refused:?}");
-    let refused = mesh.mesh(["members", "invite", "2", "--read-only"]);
-    assert!(refused.expect_code(6).unwrap().stderr.contains("feature_level_too_low"));
-    mesh.mesh(["upgrade", "finalize", "--yes"]).ok().unwrap();
-    admin.call("AddMember", member).ok();
-    mesh.stop().unwrap();
-}
-
-/// Restores a backup into a new cluster with `program`, and starts the cluster with that program.
-fn restored(release: Release, program: &str, backup: &[u8]) -> Mesh {
+/// Restores a backup into a new cluster, and starts it.
+pub(super) fn restored(release: Release, backup: &[u8]) -> Mesh {
     let mut mesh = released(release, "stopped");
     fs::write(mesh.scratch().join("mesh.backup"), backup).unwrap();
     let node = mesh.node(1).unwrap().clone();
@@ -341,42 +322,34 @@ fn restored(release: Release, program: &str, backup: &[u8]) -> Mesh {
     );
     let restore = format!("restore --config {home}/node-1/node.toml --backup {home}/mesh.backup --confirm rescue");
     for line in [certificate, restore] {
-        let done = mesh.programs().run(program, line.split(' '), &[], Path::new("."));
-        done.ok().unwrap();
+        mesh.programs().node(line.split(' ')).ok().unwrap();
     }
-    mesh.restart_as(1, program).unwrap();
-    mesh.wait_ready(1, SOON).unwrap();
+    start(&mut mesh);
     mesh
 }
 
 fn a_backup_is_verified_and_restored(release: Release) {
-    let mesh = restored(release, "meshkit-node", &release.unpacked("mesh.backup"));
+    let mesh = restored(release, &release.unpacked("mesh.backup"));
+    level_is_raised_only_as_needed(release, |line| mesh.mesh(line.split(' ')));
     mesh.mesh(["backup", "verify", "mesh.backup"]).ok().unwrap();
     equals(release, &mesh, "mesh.backup");
     verify_audit(&mesh);
     mesh.stop().unwrap();
 }
 
-/// A mesh at feature level 1. The released program does not create such a mesh, but can run one.
+/// No release has created a mesh at feature level 1, so the test builds its backup.
 #[test]
-#[cfg_attr(missing = "released", ignore = "needs released")]
 fn a_mesh_of_level_1_is_opened_and_raised() {
-    Programs::find().unwrap().check_released().unwrap();
-    let mut mesh = restored(LATEST, Programs::RELEASED_NODE, &made(1, Overrides::new()));
+    let mut mesh = restored(LATEST, &made(1, Overrides::new()));
     let level = |mesh: &Mesh| {
         let status = mesh.mesh(["upgrade", "status", "-o", "json"]).ok().unwrap();
-        status.json().unwrap()["featureLevel"].as_u64().unwrap()
+        status.json().unwrap()["featureLevel"].clone()
     };
-    assert_eq!(level(&mesh), 1);
-    mesh.mesh(["peers", "register", "p2", "--endpoint", "10.0.0.1:8443"])
-        .ok()
-        .unwrap();
-    stop(&mut mesh);
-    start(&mut mesh);
-    assert_eq!(level(&mesh), 1);
-    mesh.mesh(["peers", "cordon", "p2", "--reason", "fan"]).ok().unwrap();
+    assert_eq!(level(&mesh), FEATURE_LEVEL_MIN);
+    mesh.mesh(["peers", "cordon", "p1", "--reason", "fan"]).ok().unwrap();
+
     mesh.mesh(["upgrade", "finalize", "--yes"]).ok().unwrap();
-    assert_eq!(level(&mesh), u64::from(FEATURE_LEVEL));
+    assert_eq!(level(&mesh), FEATURE_LEVEL);
     stop(&mut mesh);
     start(&mut mesh);
     verify_audit(&mesh);
@@ -388,7 +361,7 @@ fn a_mesh_of_level_1_is_opened_and_raised() {
 fn settings_of_another_release_are_kept_shown_and_reset() {
     let (limit, rule) = ("limits.retired", "approvals.peers.retire");
     let settings = [(limit, 9), (rule, 2)].map(|(name, value)| (name.to_owned(), value));
-    let mesh = restored(LATEST, "meshkit-node", &made(FEATURE_LEVEL, settings.into()));
+    let mesh = restored(LATEST, &made(FEATURE_LEVEL, settings.into()));
     let log = || fs::read_to_string(&mesh.node(1).unwrap().log).unwrap();
     let set = || mesh.mesh(["config", "list", "--set", "-o", "json"]).ok().unwrap();
     let listed = set();
@@ -491,25 +464,10 @@ fn an_export_of_the_trail_is_verified(release: Release) {
     assert!(!told.stdout.is_empty(), "{told:?}");
 }
 
-/// Reads the release's context file and its default node configuration, which lists every key.
-fn configuration_files_are_read(release: Release) {
-    let mut mesh = released(release, "stopped");
-    start(&mut mesh);
-    let home = mesh.scratch().to_owned();
-    let programs = mesh.programs().clone();
-    fs::write(home.join("admin.jwt"), &mesh.info().tokens.admin).unwrap();
-    let api = mesh.node(1).unwrap().api.clone();
-    let context = home.join("context.toml");
-    let environment = [("MESH_CONTEXT", context.as_os_str()), ("MESH_ENDPOINTS", api.as_ref())];
-    programs
-        .run("mesh", ["peers", "list"], &environment, &home)
-        .ok()
-        .unwrap();
-    programs
-        .run("mesh", ["context", "show"], &environment, &home)
-        .ok()
-        .unwrap();
-
+/// Reads the release's default node configuration.
+fn a_configuration_with_every_key_is_read(release: Release) {
+    let folder = release.folder(&["home"]);
+    let home = folder.path();
     let config = home.join("all.toml");
     fs::write(&config, release.text("node.default.toml")).unwrap();
     let files = [
@@ -529,6 +487,6 @@ fn configuration_files_are_read(release: Release) {
         ("MESHKIT_RAFT__ADVERTISE", "127.0.0.1:7501".as_ref()),
     ]);
     let check = ["--check-config", "--config", config.to_str().unwrap()];
-    programs.run("meshkit-node", check, &environment, &home).ok().unwrap();
-    mesh.stop().unwrap();
+    let programs = Programs::find().unwrap();
+    programs.run("meshkit-node", check, &environment, home).ok().unwrap();
 }

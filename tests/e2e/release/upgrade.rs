@@ -1,6 +1,14 @@
 //! Rolling upgrades from the latest release, with the runbook's commands. Released and current nodes run
 //! together under load, with equal digests. Each `mesh` drives the other version's nodes. A downgrade works until `mesh
 //! upgrade finalize`, and is refused afterwards.
+//!
+//! Every test that needs the release's programs is in this module, because only the long run builds them.
+
+mod clients;
+mod forwarding;
+mod regions;
+mod stored_data;
+mod unfinalized;
 
 use std::{ffi::OsStr, fs, path::Path, time::Duration};
 
@@ -43,6 +51,14 @@ const NEW_LEVEL: u32 = statemachine::FEATURE_LEVEL;
 /// Today's programs.
 const TODAY: &str = "meshkit-node";
 const MESH: &str = "mesh";
+
+fn released_mesh_of_one() -> Mesh {
+    let options = Options {
+        nodes: 1,
+        ..Options::default()
+    };
+    Mesh::start_as(options, Programs::RELEASED_NODE).unwrap()
+}
 
 /// Returns the commands of one step.
 fn step(heading: &str) -> Vec<String> {
@@ -125,6 +141,7 @@ fn works_as_released(mesh: &Mesh) {
             both.spawn(move || everyday(mesh, program));
         }
     });
+    released_mesh_verifies_the_trail(mesh);
     // Nodes of either version forward requests to a leader of either version.
     let leads = leader(mesh);
     for node in mesh.ids().into_iter().filter(|node| *node != leads) {
@@ -139,6 +156,16 @@ fn works_as_released(mesh: &Mesh) {
         };
         let (released, today) = (json(Programs::RELEASED_MESH), json(MESH));
         assert!(includes(&today, &released), "{line}: {today}\nwas {released}");
+    }
+}
+
+/// The released `mesh` verifies the nodes' trail, and an export that today's `mesh` has taken.
+fn released_mesh_verifies_the_trail(mesh: &Mesh) {
+    let file = format!("{}.jsonl", unique("today"));
+    mesh.mesh(["audit", "export", &file]).ok().unwrap();
+    for line in ["audit verify", &format!("audit verify --file {file}")] {
+        let released = mesh.run_as(Programs::RELEASED_MESH, "admin", line.split(' '));
+        released.ok().unwrap();
     }
 }
 

@@ -2,10 +2,9 @@
 
 use std::{fs, path::Path};
 
-use harness::{Programs, Regions, Running, SOON, presets::mesh_of_one, wait_until};
+use harness::{Regions, Running, SOON, presets::mesh_of_one, wait_until};
 
 use super::{
-    PYTHON, RUST,
     agents::Service,
     for_each_sdk,
     instances::{Instance, run_dir, wait_for_exit_report},
@@ -17,14 +16,8 @@ fn crash_is_reported_to_a_region_that_was_added_after_the_join(sdk: &'static str
     crash_after_failover(&[sdk], None);
 }
 
-#[test]
-#[cfg_attr(any(missing = "released", missing = "sdk"), ignore = "needs released and sdk")]
-fn released_sentinel_reports_the_crashes_of_both_sdks_to_the_new_region() {
-    crash_after_failover(&[RUST, PYTHON], Some(Programs::RELEASED_MESH));
-}
-
 /// Without a `sentinel` program, each SDK starts its own.
-fn crash_after_failover(sdks: &[&'static str], sentinel: Option<&str>) {
+pub(crate) fn crash_after_failover(sdks: &[&'static str], sentinel: Option<&str>) {
     let mesh = mesh_of_one();
     let mut sentinels = Vec::new();
     let mut pairs = Vec::new();

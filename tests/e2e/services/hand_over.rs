@@ -9,12 +9,9 @@ use std::{
     time::{Duration, Instant},
 };
 
-use api_client::{
-    Client,
-    shards::{Options as MapOptions, ShardMap},
-};
+use api_client::Client;
 use harness::{
-    Mesh, Options, Programs, Running, SOON,
+    Mesh, Options, Running, SOON,
     api::{
         audit::verify_audit,
         clients::{client, wait},
@@ -28,7 +25,7 @@ use proto::v1::{self, presence::Condition};
 use rustix::process::Signal;
 use serde_json::json;
 
-const NAMESPACE: &str = "orders";
+pub(crate) const NAMESPACE: &str = "orders";
 /// The deadline for filling a peer on a busy machine.
 const FILL_WITHIN: Duration = Duration::from_secs(90);
 
@@ -42,20 +39,20 @@ struct LogLine {
     details: Vec<String>,
 }
 
-struct ExamplePeers<'a> {
+pub(crate) struct ExamplePeers<'a> {
     mesh: &'a Mesh,
     sdk: Client,
     shards: u32,
-    processes: BTreeMap<String, Running>,
+    pub processes: BTreeMap<String, Running>,
 }
 
-fn endpoint(peer: &str) -> String {
+pub(crate) fn endpoint(peer: &str) -> String {
     format!("{peer}.example:7000")
 }
 
 impl<'a> ExamplePeers<'a> {
     /// Starts the peers, creates the namespace, and waits until all its shards are served.
-    fn new(mesh: &'a Mesh, peers: &[&str], shards: u32) -> Self {
+    pub fn new(mesh: &'a Mesh, peers: &[&str], shards: u32) -> Self {
         let mut fleet = Self {
             mesh,
             sdk: client(mesh, "admin"),
@@ -82,7 +79,7 @@ impl<'a> ExamplePeers<'a> {
         self.start(peer);
     }
 
-    fn start(&mut self, peer: &str) {
+    pub fn start(&mut self, peer: &str) {
         let path = self.mesh.scratch().join(format!("{peer}.out"));
         let mut command = self.mesh.programs().command("examples/peer");
         command
@@ -95,7 +92,7 @@ impl<'a> ExamplePeers<'a> {
     }
 
     /// Sends SIGTERM to all these peers, and waits for their exit.
-    fn stop(&mut self, peers: &[&str]) {
+    pub fn stop(&mut self, peers: &[&str]) {
         for peer in peers {
             self.processes.get_mut(*peer).unwrap().signal(Signal::TERM).unwrap();
         }
@@ -129,6 +126,12 @@ impl<'a> ExamplePeers<'a> {
             count("start") == count("stop") + self.shards as usize
         };
         wait_until(SOON, "all shards served", served).unwrap();
+    }
+
+    /// Returns the reason for each stop of a shard so far.
+    pub fn stop_reasons(&self) -> Vec<String> {
+        let stops = self.log().into_iter().filter(|line| line.verb == "stop");
+        stops.map(|line| line.details[1].clone()).collect()
     }
 
     /// Returns the output of all peers in order of time.
@@ -222,51 +225,4 @@ fn rolling_restart_hands_every_shard_over_and_a_sixth_peer_is_filled() {
     let (moves, median, longest) = (gaps.len(), gaps[gaps.len() / 2], gaps[gaps.len() - 1]);
     eprintln!("{moves} moves; unserved gap: median {median:.1?}, longest {longest:.1?} (target: at most 500ms)");
     verify_audit(&mesh);
-}
-
-fn one_node() -> Options {
-    Options {
-        nodes: 1,
-        ..Options::default()
-    }
-}
-
-fn start_map(mesh: &Mesh) -> ShardMap {
-    let options = MapOptions {
-        cache: Some(mesh.scratch().join("shards.map")),
-        ..MapOptions::default()
-    };
-    wait(ShardMap::start(&client(mesh, "observe"), options))
-}
-
-#[test]
-#[cfg_attr(missing = "released", ignore = "needs released")]
-fn peer_and_router_work_with_a_released_leader_and_after_its_upgrade() {
-    Programs::find().unwrap().check_released().unwrap();
-    let mut mesh = Mesh::start_as(one_node(), Programs::RELEASED_NODE).unwrap();
-    let mut fleet = ExamplePeers::new(&mesh, &["p1"], 8);
-    fleet.stop(&["p1"]);
-    // A peer that kept sending HANDING_OVER would have stopped because its lease ran out.
-    let stops = fleet.log().into_iter().filter(|line| line.verb == "stop");
-    let reasons: Vec<String> = stops.map(|line| line.details[1].clone()).collect();
-    assert_eq!(reasons, ["Leaving"; 8]);
-
-    let endpoints = |map: &ShardMap| map.locate(NAMESPACE, b"key").unwrap().endpoints().join(",");
-    let map = start_map(&mesh);
-    wait(map.wait(SOON)).unwrap();
-    assert_eq!(endpoints(&map), endpoint("p1"));
-    // A returning peer keeps the shards, however long the upgrade takes.
-    fleet.start("p1");
-    let _processes = fleet.processes;
-    mesh.kill(1).unwrap();
-    mesh.restart_as(1, "meshkit-node").unwrap();
-    mesh.wait_ready(1, SOON).unwrap();
-
-    let patch = json!({ "id": "p1", "endpoints": ["moved.example:1"] });
-    let revision = admin(&mesh).call("PatchPeer", patch).ok().revision();
-    wait(map.reach(revision, SOON)).unwrap();
-    assert_eq!(endpoints(&map), "moved.example:1");
-    wait(map.close());
-    mesh.kill(1).unwrap();
-    assert_eq!(endpoints(&start_map(&mesh)), "moved.example:1", "from the file");
 }

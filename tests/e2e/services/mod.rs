@@ -6,8 +6,8 @@ mod credentials;
 mod cut_leader;
 mod dns;
 mod elastic;
-mod exit_proofs;
-mod hand_over;
+pub(crate) mod exit_proofs;
+pub(crate) mod hand_over;
 mod instances;
 mod layer;
 mod leader_faults;
@@ -45,8 +45,8 @@ use harness::{
 };
 
 /// The SDKs, which also name their services. Each service has one member, so that every member owns a shard.
-const RUST: &str = "rust";
-const PYTHON: &str = "python";
+pub(crate) const RUST: &str = "rust";
+pub(crate) const PYTHON: &str = "python";
 
 /// Defines one test per SDK for each of these functions, which take [`RUST`] or [`PYTHON`].
 macro_rules! for_each_sdk {

@@ -7,13 +7,14 @@ use api_client::{
     context::{Environment, Flags},
 };
 use harness::{
-    Mesh, Network, Options, Programs, SOON,
+    Mesh, Network, Options, SOON,
     api::{
         clients::{client, wait},
         nodes::{agreed, follower, leader},
         records::{create_active_namespace, register},
         watchers::{Form, Watcher},
     },
+    presets::mesh_of_one,
     wait_until,
 };
 use proto::v1::LocateShardRequest;
@@ -21,15 +22,8 @@ use proto::v1::LocateShardRequest;
 const KEY: &str = "customer-17";
 
 /// Starts one node with a namespace whose shards belong to the peer `p1`.
-fn start(program: &str) -> (Mesh, String) {
-    let mesh = Mesh::start_as(
-        Options {
-            nodes: 1,
-            ..Options::default()
-        },
-        program,
-    )
-    .unwrap();
+fn start() -> (Mesh, String) {
+    let mesh = mesh_of_one();
     register(&mesh, "p1");
     let namespace = create_active_namespace(&mesh, 16);
     (mesh, namespace)
@@ -41,7 +35,7 @@ fn refusal(sdk: Client, namespace: &str) -> api_client::Error {
 
 #[test]
 fn router_with_a_join_credential_survives_an_outage_and_starts_from_its_file() {
-    let (mut mesh, namespace) = start("meshkit-node");
+    let (mut mesh, namespace) = start();
     let as_service = |service: &str| {
         client(&mesh, "read")
             .with_token(&mesh.service_token(service).unwrap().into())
@@ -144,15 +138,4 @@ fn election_ends_no_watch_of_a_surviving_node() {
     let count = watcher.told().len();
     wait_until(SOON, "progress", || watcher.told().len() >= count + 5).unwrap();
     assert_eq!((watcher.streams(), watcher.refusals()), (1, Vec::new()));
-}
-
-#[test]
-#[cfg_attr(missing = "released", ignore = "needs released")]
-fn released_node_serves_a_router() {
-    let (mesh, namespace) = start(Programs::RELEASED_NODE);
-    let sdk = client(&mesh, "observe");
-    assert_eq!(refusal(sdk.clone(), "other").code(), "not_found");
-    let router = wait(Router::connect(namespace).client(sdk).into_future()).unwrap();
-    assert_eq!(router.owner(KEY).unwrap().peer(), "p1");
-    wait_until(SOON, "a confirmed map", || !router.believed()).unwrap();
 }

@@ -4,8 +4,8 @@ use std::{future::IntoFuture as _, time::Duration};
 
 use api_client::{Client, Peer, Router};
 use harness::{
-    Mesh, Options, Programs, SOON,
-    api::{clients::wait, metrics::counted},
+    Mesh, Options, SOON,
+    api::clients::wait,
     operator::members::{caught_up, invite, promote, shrink},
     wait_until,
 };
@@ -22,12 +22,12 @@ const SHORT_TTL: &str = "20s";
 /// Covers that life, and the 10 s after which a router counts as stuck.
 const UNTIL_STUCK: Duration = Duration::from_secs(90);
 
-fn start(nodes: u16, program: &str) -> Mesh {
+fn start(nodes: u16) -> Mesh {
     let options = Options {
         nodes,
         environment: vec![("MESHKIT_AUTH__CLOCK_SKEW_S".to_owned(), "0".to_owned())],
     };
-    let mesh = Mesh::start_as(options, program).unwrap();
+    let mesh = Mesh::start(options).unwrap();
     run(&mesh, "config set rebalance.ramp=0s --yes");
     mesh
 }
@@ -71,7 +71,7 @@ fn service_client(mesh: &Mesh) -> Client {
 
 #[test]
 fn agents_and_a_proxy_outlive_the_replacement_of_all_nodes() {
-    let mut mesh = start(3, "meshkit-node");
+    let mut mesh = start(3);
     let service = Service::create(&mesh, NAME, "--shards 8");
     let agents = start_agents(&service);
     let proxy = service.proxy("");
@@ -92,7 +92,7 @@ fn agents_and_a_proxy_outlive_the_replacement_of_all_nodes() {
 
 #[test]
 fn agents_outlive_their_token_and_a_proxy_is_not_ready_until_it_has_a_new_one() {
-    let mesh = start(1, "meshkit-node");
+    let mesh = start(1);
     let service = Service::create(&mesh, NAME, "--shards 8");
     issue_token(&mesh, NAME, SHORT_TTL);
     let proxy = service.proxy("");
@@ -109,7 +109,7 @@ fn agents_outlive_their_token_and_a_proxy_is_not_ready_until_it_has_a_new_one() 
 
 #[test]
 fn agent_whose_watch_is_refused_is_not_ready_and_the_status_names_it() {
-    let mut mesh = start(1, "meshkit-node");
+    let mut mesh = start(1);
     let agents = start_agents(&Service::create(&mesh, NAME, "--shards 8"));
     let is_named = |mesh: &Mesh, agent: &Agent| {
         let status = mesh.mesh(["status", "-o", "json"]).json().unwrap();
@@ -147,7 +147,7 @@ fn join_and_connect(mesh: &Mesh) -> (api_client::peer::Member, [Router; 2]) {
 
 #[test]
 fn router_uses_the_secret_of_a_peer_of_its_client_or_of_one_that_it_is_given() {
-    let mesh = start(1, "meshkit-node");
+    let mesh = start(1);
     let (member, [beside_peer, alone]) = join_and_connect(&mesh);
 
     wait_until(UNTIL_STUCK, "a stuck router", || alone.stuck().is_some()).unwrap();
@@ -162,19 +162,4 @@ fn router_uses_the_secret_of_a_peer_of_its_client_or_of_one_that_it_is_given() {
         let request = proto::v1::GetNamespaceRequest { id: NAME.to_owned() };
         wait(router.client().unwrap().get_namespace(request)).unwrap();
     }
-}
-
-#[test]
-#[cfg_attr(missing = "released", ignore = "needs released")]
-fn router_on_released_nodes_is_stuck_without_its_token_and_seldom_tries_the_secret() {
-    let mesh = start(1, Programs::RELEASED_NODE);
-    let (_member, [router, _]) = join_and_connect(&mesh);
-
-    wait_until(UNTIL_STUCK, "a stuck router", || router.stuck().is_some()).unwrap();
-    assert!(router.stuck().unwrap().contains("credential_expired"));
-    let refusals = counted(&mesh, 1, &["meshkit_api_requests_total{", "scope_missing"]);
-    assert!((1..=2).contains(&refusals), "{refusals}");
-
-    issue_token(&mesh, NAME, "1h");
-    wait_until(SOON, "a router that follows again", || !router.believed()).unwrap();
 }

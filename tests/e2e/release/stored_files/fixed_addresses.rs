@@ -4,6 +4,7 @@ use std::{
     fs,
     net::TcpListener,
     path::{Path, PathBuf},
+    process::Command,
 };
 
 use harness::{Output, Programs, Running, SOON, wait_for, wait_until};
@@ -41,13 +42,23 @@ impl Folder {
 
     /// Starts `meshkit-node`.
     pub fn spawn(&self, line: &str) -> Running {
-        let mut command = self.programs.command("meshkit-node");
+        Running::start(self.command("meshkit-node", line)).unwrap()
+    }
+
+    /// Returns a command that runs in the folder, and adds to its log.
+    pub fn command(&self, program: &str, line: &str) -> Command {
+        let mut command = self.programs.command(program);
         let log = fs::File::options().create(true).append(true).open(self.path("all.log"));
         command
             .args(line.split(' '))
             .current_dir(&self.home)
             .stderr(log.unwrap());
-        Running::start(command).unwrap()
+        command
+    }
+
+    /// Returns what all started programs have logged.
+    pub fn log(&self) -> String {
+        fs::read_to_string(self.path("all.log")).unwrap()
     }
 
     /// Runs `mesh`, with the folder as its home.
@@ -61,10 +72,6 @@ impl Folder {
     pub fn succeeds(&self, line: &str) {
         let mut last: Option<Output> = None;
         let waited = wait_until(2 * SOON, line, || last.insert(self.run(line)).success());
-        assert!(
-            waited.is_ok(),
-            "{last:?}\n{}",
-            fs::read_to_string(self.path("all.log")).unwrap()
-        );
+        assert!(waited.is_ok(), "{last:?}\n{}", self.log());
     }
 }

@@ -16,7 +16,10 @@ use harness::api::clients::wait;
 use serde_json::{Value, json};
 
 use super::fixed_addresses::Folder;
-use crate::release::{FOURTH, Release, for_each_release, history, lists_are_kept, manifest_changes_nothing};
+use crate::release::{
+    FOURTH, Release, for_each_release, history, level_is_raised_only_as_needed, lists_are_kept,
+    manifest_changes_nothing,
+};
 
 /// The flags for a read of the read-only node's own state.
 const AT_READ_ONLY: &str = "--consistency local --endpoints https://127.77.1.2:17401";
@@ -32,6 +35,7 @@ fn ranges_readers_read_only_node_login_keys_and_proofs_are_kept(release: Release
     let _nodes = [1, 2].map(|node| folder.spawn(&format!("--config node-{node}/node.toml")));
     folder.succeeds("namespaces get pages");
     folder.succeeds(&format!("namespaces get pages {AT_READ_ONLY}"));
+    level_is_raised_only_as_needed(release, |line| folder.run(line));
     lists_are_kept(&released["lists"], |line| folder.run(line));
     lists_are_kept(&released["lists"], |line| folder.run(&format!("{line} {AT_READ_ONLY}")));
     folder.run("backup save today.backup").ok().unwrap();
@@ -119,9 +123,10 @@ fn sentinel_reports_the_proofs(folder: &Folder, release: Release) {
 }
 
 /// A proof is valid only in the place and the boot that it names, so this writes it with those of the test.
+/// The rest of the text, with its padding and its marks, stays as the release wrote it.
 fn install_proof(folder: &Folder, path: &Path, text: &str) {
-    let (object, marks) = text.split_at(text.rfind('}').unwrap() + 1);
-    let mut proof: Value = serde_json::from_str(object).unwrap();
+    let proof: Value = serde_json::from_str(&text[..=text.rfind('}').unwrap()]).unwrap();
+    let mut text = text.to_owned();
     let mut options = fs::File::options();
     let file = options.create(true).append(true).mode(0o600).open(path).unwrap();
     let place = file.metadata().unwrap();
@@ -133,9 +138,10 @@ fn install_proof(folder: &Folder, path: &Path, text: &str) {
         ("inode", json!(place.ino())),
         ("ca", json!(folder.path("ca.crt"))),
     ] {
-        *proof.get_mut(field).unwrap() = value;
+        let (before, rest) = text.split_at(text.find(&format!("{field:?}")).unwrap());
+        text = before.to_owned() + &rest.replacen(&proof[field].to_string(), &value.to_string(), 1);
     }
-    fs::write(path, format!("{proof}{marks}")).unwrap();
+    fs::write(path, text).unwrap();
 }
 
 fn has_exited(folder: &Folder, peer: &str) -> bool {

@@ -1,11 +1,11 @@
-//! Today's node explains the outages that a release's leader observed (`scripts/fixtures/serving.py`).
+//! Today's node explains the outages and unwatched periods that a release's leader recorded (`scripts/fixtures/serving.py`).
 
 use std::fs;
 
 use serde_json::Value;
 
 use super::fixed_addresses::Folder;
-use crate::release::{Release, for_each_release, history, includes};
+use crate::release::{Release, for_each_release, history, includes, level_is_raised_only_as_needed};
 
 for_each_release!(from FOURTH: why_shows_the_same_outages_from_the_log_and_from_stored_rows);
 
@@ -17,6 +17,7 @@ fn why_shows_the_same_outages_from_the_log_and_from_stored_rows(release: Release
     for state in ["killed", "stopped"] {
         let _node = folder.spawn(&format!("--config {state}/node.toml"));
         folder.succeeds("namespaces get jobs");
+        level_is_raised_only_as_needed(release, |line| folder.run(line));
         timeline_is_kept(&folder, &released);
 
         folder.run(&format!("backup save {state}.backup")).ok().unwrap();
@@ -32,23 +33,10 @@ fn why_shows_the_same_outages_from_the_log_and_from_stored_rows(release: Release
 fn timeline_is_kept(folder: &Folder, released: &Value) {
     let line = format!("{} -o json", released["command"].as_str().unwrap());
     let today = folder.run(&line).ok().unwrap().json().unwrap();
-    let wanted = without_sentences(released["timeline"].clone());
+    let wanted = &released["timeline"];
     assert!(wanted["outages"].as_array().unwrap().len() >= 4, "{wanted}");
-    assert!(includes(&today, &wanted), "{today}\nnot {wanted}");
+    assert!(includes(&today, wanted), "{today}\nnot {wanted}");
 
     // These are the words of the peer's failed start, which only an observation holds.
     assert!(today["outages"].to_string().contains("the disk is full"), "{today}");
-}
-
-/// Removes each `detail`, which a release may reword. Times, causes, states and peers remain.
-fn without_sentences(value: Value) -> Value {
-    match value {
-        Value::Object(fields) => fields
-            .into_iter()
-            .filter(|(name, _)| name != "detail")
-            .map(|(name, field)| (name, without_sentences(field)))
-            .collect(),
-        Value::Array(items) => items.into_iter().map(without_sentences).collect(),
-        other => other,
-    }
 }

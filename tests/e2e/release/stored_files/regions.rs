@@ -4,9 +4,12 @@
 
 use harness::{SOON, wait_until};
 use serde_json::Value;
+use statemachine::FEATURE_LEVEL_MIN;
 
 use super::fixed_addresses::Folder;
-use crate::release::{FOURTH, Release, for_each_release, lists_are_kept, manifest_changes_nothing};
+use crate::release::{
+    FOURTH, Release, for_each_release, level_is_raised_only_as_needed, lists_are_kept, manifest_changes_nothing,
+};
 
 for_each_release!(from SECOND: regions_witness_tail_and_routing_file_are_opened_and_fail_over_again);
 
@@ -16,10 +19,15 @@ fn regions_witness_tail_and_routing_file_are_opened_and_fail_over_again(release:
     let status = || run("replication status -o json").json().unwrap();
     let released: Value = serde_json::from_str(&release.text("regions.json")).unwrap();
 
-    // Only the routing file leads to west, and only the witness can renew west's lease.
     let _witness = folder.spawn("witness --config witness/witness.toml");
+    if release.level < FEATURE_LEVEL_MIN {
+        run_both_regions_until_they_serve(&folder);
+    }
+
+    // Only the routing file leads to west, and only the witness can renew west's lease.
     let _west = folder.spawn("--config west/node.toml");
     folder.succeeds("peers get after");
+    level_is_raised_only_as_needed(release, run);
     for field in ["active", "epoch", "turn", "fencing"] {
         assert_eq!(status()[field], released["status"][field], "{field}");
     }
@@ -45,6 +53,16 @@ fn regions_witness_tail_and_routing_file_are_opened_and_fail_over_again(release:
     assert_eq!(status()["active"], "east");
     run("peers cordon cut-2 --reason today").ok().unwrap();
     run("audit verify").ok().unwrap();
+}
+
+/// West raises the feature level once east has reported that it supports the new one.
+fn run_both_regions_until_they_serve(folder: &Folder) {
+    // The routing file is still the release's, and nothing else leads to west.
+    let _west = folder.spawn("--config west/node.toml");
+    folder.succeeds("clusters get west");
+
+    let _east = folder.spawn("--config east/node.toml");
+    folder.succeeds("peers get after");
 }
 
 /// The release's mesh has failed over by itself once, which turned the setting off. Its operator then set it again.

@@ -9,7 +9,7 @@ use std::{
 
 use api_client::{Client, Peer, Router, shards::Token};
 use harness::{
-    Mesh, Options, Output, Programs, SOON,
+    Mesh, Options, Output, SOON,
     api::{
         clients::{client, wait},
         credentials::as_peer,
@@ -24,12 +24,12 @@ use proto::v1::{HeartbeatRequest, peer::Health};
 const NODE: &str = "meshkit-node";
 const KEY: &str = "customer-17";
 
-fn start(program: &str, nodes: u16) -> Mesh {
+fn start(nodes: u16) -> Mesh {
     let options = Options {
         nodes,
         ..Options::default()
     };
-    Mesh::start_as(options, program).unwrap()
+    Mesh::start(options).unwrap()
 }
 
 /// Runs a shell command in which `$NODE` is the node program, and `$CONFIG` and `$DATA` are those of node 1.
@@ -63,8 +63,8 @@ fn restore(mesh: &Mesh, backup: &str, flags: &str) -> Output {
 }
 
 /// Starts node 1, and returns the mesh's epoch.
-fn resume(mesh: &mut Mesh, program: &str) -> u64 {
-    mesh.restart_as(1, program).unwrap();
+fn resume(mesh: &mut Mesh) -> u64 {
+    mesh.restart(1).unwrap();
     mesh.wait_ready(1, SOON).unwrap();
     status(mesh, "epoch")
 }
@@ -76,7 +76,7 @@ fn status(mesh: &Mesh, field: &str) -> u64 {
 
 /// Restores one backup twice under a running member and router. Returns their token before and after each restore.
 fn tokens_across_two_restores(flags: &str) -> Vec<Token> {
-    let mut mesh = start(NODE, 1);
+    let mut mesh = start(1);
     run(
         &mesh,
         "mesh config set presence.lease=3s presence.suspect_after=2s presence.drift=200ms --yes",
@@ -107,7 +107,7 @@ fn tokens_across_two_restores(flags: &str) -> Vec<Token> {
         agreed_token(&mesh, status(&mesh, "revision"));
         mesh.kill(1).unwrap();
         restore(&mesh, "mesh.backup", flags).ok().unwrap();
-        resume(&mut mesh, NODE);
+        resume(&mut mesh);
         tokens.push(agreed_token(&mesh, 0));
     }
     tokens
@@ -115,7 +115,7 @@ fn tokens_across_two_restores(flags: &str) -> Vec<Token> {
 
 #[test]
 fn member_that_replaced_one_of_the_backup_joins_during_the_pause_and_gets_no_lease() {
-    let mut mesh = start(NODE, 1);
+    let mut mesh = start(1);
     let join = |mesh: &Mesh, service: &str| {
         let token = mesh.service_token(service).unwrap().into();
         let sdk = client(mesh, "read").with_token(&token).unwrap();
@@ -138,7 +138,7 @@ fn member_that_replaced_one_of_the_backup_joins_during_the_pause_and_gets_no_lea
     })
     .unwrap();
     restore(&mesh, "mesh.backup", "").ok().unwrap();
-    resume(&mut mesh, NODE);
+    resume(&mut mesh);
     // The join gives up after 30 s, and the pause lasts 67 s.
     let successor = join(&mesh, "orders");
     wait_until(SOON, "a live successor", || {
@@ -165,15 +165,14 @@ fn clients_follow_another_history_of_the_same_epoch() {
 }
 
 #[test]
-#[cfg_attr(missing = "released", ignore = "needs released")]
-fn older_backup_of_the_released_program_gets_a_higher_epoch_and_obeys_the_floor() {
-    let mut mesh = start(Programs::RELEASED_NODE, 1);
+fn older_backup_gets_a_higher_epoch_and_obeys_the_floor() {
+    let mut mesh = start(1);
     let mut epochs = vec![status(&mesh, "epoch")];
     for (save, restored) in [("older", "older"), ("newer", "newer"), ("unused", "older")] {
         run(&mesh, &format!("mesh backup save {save}.backup"));
         mesh.kill(1).unwrap();
         restore(&mesh, &format!("{restored}.backup"), "").ok().unwrap();
-        epochs.push(resume(&mut mesh, Programs::RELEASED_NODE));
+        epochs.push(resume(&mut mesh));
     }
     assert!(epochs.is_sorted_by(|earlier, later| earlier < later), "{epochs:?}");
 
@@ -181,7 +180,7 @@ fn older_backup_of_the_released_program_gets_a_higher_epoch_and_obeys_the_floor(
     let floor = 1_u64 << 50;
     let ahead = restore(&mesh, "older.backup", &format!("--epoch-above {floor}"));
     assert!(ahead.ok().unwrap().stdout.contains("ahead of this machine's clock"));
-    assert_eq!(resume(&mut mesh, NODE), floor + 1);
+    assert_eq!(resume(&mut mesh), floor + 1);
     run(&mesh, "mesh backup save ahead.backup");
     mesh.kill(1).unwrap();
     // The clock is no floor for this mesh any more. A number that JSON would round is none either.
@@ -203,11 +202,10 @@ fn lease_of_live_peer(sdk: &Client, id: &str) -> Option<Duration> {
 }
 
 #[test]
-#[cfg_attr(missing = "released", ignore = "needs released")]
 fn restored_mesh_waits_for_a_lease_that_was_raised_after_the_backup() {
-    // The backup is of an earlier feature level, and knows no peer. Its own lease of 10 s calls for a pause of 11 s.
+    // The backup knows no peer. Its own lease of 10 s calls for a pause of 11 s.
     let (raised, past_known_pause) = (Duration::from_secs(16), Duration::from_secs(12));
-    let mut mesh = start(Programs::RELEASED_NODE, 1);
+    let mut mesh = start(1);
     run(&mesh, "mesh config set presence.drift=100ms --yes");
     run(&mesh, "mesh backup save mesh.backup");
     run(&mesh, "mesh config set presence.lease=16s --yes");
@@ -221,7 +219,7 @@ fn restored_mesh_waits_for_a_lease_that_was_raised_after_the_backup() {
 
     mesh.kill(1).unwrap();
     let restored = restore(&mesh, "mesh.backup", "").ok().unwrap();
-    resume(&mut mesh, NODE);
+    resume(&mut mesh);
     let end = old_lease_end.max(Instant::now() + past_known_pause);
     register(&mesh, "new");
     let new = as_peer(&mesh, "new");
@@ -243,7 +241,7 @@ fn restored_mesh_waits_for_a_lease_that_was_raised_after_the_backup() {
     assert!(refused.unwrap().stderr.contains("`presence.lease` was 10 s"));
 }
 
-/// Recovers one copy of a data directory twice, and starts the released program on the result.
+/// Recovers one copy of a data directory twice.
 fn recover_twice(mut mesh: Mesh) {
     agreed(&mesh);
     let mut epochs = vec![status(&mesh, "epoch")];
@@ -260,7 +258,7 @@ fn recover_twice(mut mesh: Mesh) {
             r#""$NODE" recover --force-single --config "$CONFIG" --confirm $CLUSTER"#,
         )
         .stdout;
-        let epoch = resume(&mut mesh, Programs::RELEASED_NODE);
+        let epoch = resume(&mut mesh);
         assert!(epochs.iter().all(|used| *used < epoch), "{epoch} after {epochs:?}");
         last_output = said;
         epochs.push(epoch);
@@ -274,18 +272,13 @@ fn recover_twice(mut mesh: Mesh) {
 }
 
 #[test]
-#[cfg_attr(missing = "released", ignore = "needs released")]
 fn epoch_rises_if_one_copy_is_recovered_twice() {
-    recover_twice(start(Programs::RELEASED_NODE, 3));
+    recover_twice(start(3));
 }
 
 #[test]
-#[cfg_attr(missing = "released", ignore = "needs released")]
 fn epoch_rises_if_one_copy_of_a_cluster_with_a_witness_is_recovered_twice() {
-    let (mesh, witness) = (
-        start(Programs::RELEASED_NODE, 3),
-        TcpListener::bind("127.0.0.1:0").unwrap(),
-    );
+    let (mesh, witness) = (start(3), TcpListener::bind("127.0.0.1:0").unwrap());
     let address = witness.local_addr().unwrap();
     run(&mesh, &format!("mesh config set replication.witness={address} --yes"));
     recover_twice(mesh);

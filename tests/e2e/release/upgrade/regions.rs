@@ -1,17 +1,14 @@
 //! A mesh that the released program created gets a second region.
 
-use harness::{Mesh, Options, Programs, Regions, SOON, wait_until};
+use harness::{Programs, Regions, SOON, wait_until};
 
-use super::operator::run;
+use super::released_mesh_of_one;
+use crate::regions::operator::run;
 
 #[test]
 #[cfg_attr(missing = "released", ignore = "needs released")]
 fn released_mesh_upgrades_and_fails_over_with_all_it_held() {
-    let options = Options {
-        nodes: 1,
-        ..Options::default()
-    };
-    let mut mesh = Mesh::start_as(options, Programs::RELEASED_NODE).unwrap();
+    let mut mesh = released_mesh_of_one();
     for command in [
         "peers register edge-1 --endpoint 127.0.0.1:1 --label tier=edge",
         "peers register edge-2 --endpoint 127.0.0.1:2",
@@ -30,7 +27,7 @@ fn released_mesh_upgrades_and_fails_over_with_all_it_held() {
         "audit list --target peer/edge-2",
     ];
     mesh.kill(1).unwrap();
-    mesh.restart_as(1, "meshkit-node").unwrap();
+    mesh.restart(1).unwrap();
     mesh.wait_ready(1, SOON).unwrap();
     let finalize = ["upgrade", "finalize", "--yes"];
     wait_until(SOON, "the upgrade", || mesh.mesh(finalize).success()).unwrap();
