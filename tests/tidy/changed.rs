@@ -134,7 +134,7 @@ fn lock_file_toolchain_and_unlisted_paths_select_all_steps() {
 }
 
 #[test]
-fn pass_and_seed_of_a_long_step_change_only_with_its_inputs() {
+fn pass_of_a_long_step_changes_only_with_its_inputs_and_its_seed_never() {
     let repository = Repository::new();
     let first = repository.pass_of_campaign();
     for path in [PAGE, AGENT, "raft/tests/it/main.rs", "raft/src/log/tests.rs"] {
@@ -146,8 +146,28 @@ fn pass_and_seed_of_a_long_step_change_only_with_its_inputs() {
     repository.edit(RAFT);
     let second = repository.pass_of_campaign();
     let seed_of = |pass: &str| pass.rsplit('-').nth(1).unwrap().to_owned();
-    assert_ne!(seed_of(&second), seed_of(&first));
+    assert_ne!(second, first);
+    assert_eq!(seed_of(&second), seed_of(&first));
 
     repository.commit();
     assert_eq!(repository.pass_of_campaign(), second);
+}
+
+#[test]
+fn new_seeds_tolerate_and_list_wrong_reports_and_their_pass_does_not_count_for_the_fixed_seeds() {
+    let repository = Repository::new();
+    let run = |settings: &str| {
+        repository.shell(&format!(
+            r#"{settings} TARGET_DIR=target step=campaign; for part in steps inputs passes; do . scripts/check/$part.sh; done
+            listing_tolerated printf 'held\n%s\n' "${{TOLERANCE:+tolerated   late}}" >/dev/null
+            listing_tolerated false || echo failed
+            cat "$log/warnings"; seeds_name campaign"#
+        ))
+    };
+    let fixed = run("");
+    let seed = fixed.strip_prefix("failed\n").unwrap().trim_end();
+    assert_eq!(
+        run(&format!("MESHKIT_LONG_SEED={seed}")),
+        format!("failed\nwrong report in campaign, which fails no run with new seeds: late\nnew{seed}\n")
+    );
 }
