@@ -13,7 +13,7 @@ const CHAIN_BYTES_MAX: usize = 32_768;
 
 impl CheckpointAudit {
     /// The first feature level at which the certificate is followed by its intermediates.
-    pub const CHAIN_LEVEL: u32 = 4;
+    const CHAIN_LEVEL: u32 = 4;
 }
 
 impl Handler for CheckpointAudit {

@@ -141,7 +141,7 @@ pub struct CheckpointAudit {
     pub hash: Hash,
     /// The signing node.
     pub node: NodeId,
-    /// The signer's certificate, DER. From [`Self::CHAIN_LEVEL`] on, its intermediates follow it.
+    /// The signer's certificate, DER. From feature level 4 on, its intermediates follow it.
     #[serde(with = "serde_bytes")]
     pub certificate: Vec<u8>,
     /// ECDSA P-256 (ASN.1) or RSA PKCS #1 v1.5, with SHA-256, over [`crate::audit::checkpoint_message`].

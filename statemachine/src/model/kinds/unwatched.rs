@@ -28,5 +28,5 @@ impl Unwatched {
     /// The id of the only record.
     pub const ID: &'static str = "mesh";
     /// The feature level from which the periods are replicated.
-    pub const LEVEL: u32 = 6;
+    pub(crate) const LEVEL: u32 = 6;
 }

@@ -6,7 +6,7 @@ use super::{AlarmKind, FenceCause, MemberKey, NodeFacts, Note, NoteKind};
 use crate::{ClusterId, Epoch, Hash, NodeId, Stamp, Term};
 
 /// The first feature level with read-only nodes.
-pub const READ_ONLY_LEVEL: u32 = 4;
+const READ_ONLY_LEVEL: u32 = 4;
 
 /// A change of the cluster partition.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

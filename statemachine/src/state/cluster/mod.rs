@@ -17,7 +17,7 @@ mod note;
 use self::note::RecentNotes;
 pub use self::{
     alarm::{Alarm, AlarmKind},
-    command::{Command, READ_ONLY_LEVEL},
+    command::Command,
     fencing::{Fence, FenceCause, Vote},
     invitation::{Invitation, InvitationRefused},
     key::{KnownKey, MemberKey},
