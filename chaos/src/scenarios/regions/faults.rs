@@ -242,10 +242,10 @@ impl World {
                 .clusters
             {
                 let lag = cluster.lag_seconds;
-                ensure(
+                self.check_report(
                     (0.0..2.0).contains(&lag),
                     &format!("{region} reports a lag of {lag} s for {}", cluster.id),
-                )?;
+                );
             }
         }
         let fired = self

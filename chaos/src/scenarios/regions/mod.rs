@@ -91,6 +91,7 @@ pub fn run(options: Options) -> Result<Outcome> {
     let mut findings = evidence.check();
     let tokens = one_owner(&world.workload.checker.observations());
     findings.extend([("tokens", tokens), ("progress", progress), ("convergence", convergence)]);
+    findings.extend(world.scripted_reports());
     let ((writes, cut), terms) = (evidence.write_counts(), world.observer.tenures.len());
     Ok(Outcome {
         seed: options.seed,

@@ -87,7 +87,8 @@ impl World {
         let operation = self.failover_result()?;
         let end = format!("the failover ended as {:?}: {}", operation.state(), operation.detail);
         let is_explained = expected == v1::operation::State::Succeeded || !operation.detail.is_empty();
-        ensure(operation.state() == expected && is_explained, &end)?;
+        ensure(operation.state() == expected, &end)?;
+        self.check_report(is_explained, &end);
         self.log_line(end);
         self.wait_for_write(active)
     }
