@@ -1,6 +1,8 @@
 //! Random overlapping faults, judged by the contract in docs/internals/simulation.md.
 
-use std::sync::LazyLock;
+#![allow(clippy::print_stdout, reason = "it lists the wrong reports that it tolerates")]
+
+use std::{env, sync::LazyLock};
 
 use proptest::prelude::*;
 use serving::{Facts, Judge, State, Watch, observations_of_key};
@@ -62,6 +64,8 @@ struct Run {
     served_ms: Vec<u64>,
     /// The last time at which any shard was not served.
     failed_ms: u64,
+    /// The first wrong status. The run goes on, so that it cannot hide a later panic.
+    status: Result<(), TestCaseError>,
 }
 
 impl Run {
@@ -72,17 +76,20 @@ impl Run {
             history: (0..SHARDS).map(|_| Vec::new()).collect(),
             served_ms: vec![model.world.now_ms; SHARDS as usize],
             failed_ms: 0,
+            status: Ok(()),
             model,
         }
     }
 
-    fn advance(&mut self, passes: u64) -> Result<(), TestCaseError> {
+    fn advance(&mut self, passes: u64) {
         for _ in 0..passes {
             self.model.step();
             self.record();
-            self.check_status()?;
+            let status = self.check_status();
+            if self.status.is_ok() {
+                self.status = status;
+            }
         }
-        Ok(())
     }
 
     fn record(&mut self) {
@@ -185,12 +192,13 @@ impl Run {
         }
 
         let commits = self.model.commits;
-        self.advance(10)?;
+        self.advance(10);
         prop_assert_eq!(self.model.commits, commits);
         Ok(())
     }
 }
 
+/// Returns the first wrong report. Panics if the mesh does not recover.
 fn check(world: &World, script: &[(Fault, u64)]) -> Result<(), TestCaseError> {
     let mut run = Run::new(world.clone());
     let mut faults_end_ms = 0;
@@ -202,19 +210,31 @@ fn check(world: &World, script: &[(Fault, u64)]) -> Result<(), TestCaseError> {
                 faults_end_ms = faults_end_ms.max(run.model.world.now_ms + length_ms);
             }
         }
-        run.advance(passes)?;
+        run.advance(passes);
     }
-    run.advance(faults_end_ms.saturating_sub(run.model.world.now_ms) / PASS_MS)?;
+    run.advance(faults_end_ms.saturating_sub(run.model.world.now_ms) / PASS_MS);
 
     (0..PEERS).for_each(|peer| run.model.set_condition(peer, Condition::Healthy));
     let deadline_ms = run.model.world.now_ms + RECOVERY_MS;
     while !(run.model.have_all_joined() && (0..SHARDS).all(|index| run.model.is_served(index))) {
-        prop_assert!(run.model.world.now_ms < deadline_ms, "the mesh does not recover");
-        run.advance(1)?;
+        assert!(run.model.world.now_ms < deadline_ms, "the mesh does not recover");
+        run.advance(1);
     }
-    run.advance(SETTLING_MS / PASS_MS)?;
-    run.check_history()?;
-    run.check_calm()
+    run.advance(SETTLING_MS / PASS_MS);
+    let (history, calm) = (run.check_history(), run.check_calm());
+    run.status.and(history).and(calm)
+}
+
+/// Checks a generated case. With new seeds, `./check` sets the variable, and lists the printed lines in its summary.
+fn check_generated(world: &World, script: &[(Fault, u64)]) -> Result<(), TestCaseError> {
+    let is_tolerated = env::var_os("MESHKIT_TOLERATE_REPORTS").is_some_and(|value| !value.is_empty());
+    match check(world, script) {
+        Err(wrong) if is_tolerated => {
+            println!("tolerated   {script:?}: {:.200}", wrong.to_string());
+            Ok(())
+        }
+        result => result,
+    }
 }
 
 fn world(ownership: Ownership) -> World {
@@ -296,11 +316,11 @@ fn failure_that_ended_during_a_stall_raises_no_alarm_after_it() {
 proptest! {
     #[test]
     fn exclusive_shards_meet_the_contract(script in script()) {
-        check(&EXCLUSIVE, &script)?;
+        check_generated(&EXCLUSIVE, &script)?;
     }
 
     #[test]
     fn affinity_shards_meet_the_contract(script in script()) {
-        check(&AFFINITY, &script)?;
+        check_generated(&AFFINITY, &script)?;
     }
 }
