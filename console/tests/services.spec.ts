@@ -120,15 +120,3 @@ test("a failing service comes first from beyond the first page, and shows what b
   await button(section(page, "Services"), "Show more").click();
   await expect(rowOf(page, "idle-9")).toBeVisible();
 });
-
-test("a leader without the calls for services causes no error, and the page follows its upgrade", async ({ page }) => {
-  // This is the response of 0.3.0.
-  const json = { code: "not_found", detail: "there is no such path" };
-  await page.route("**/meshkit/services?*", (route) => route.fulfill({ status: 404, json }));
-  await signIn(page, mesh(), "observe");
-  await expect(section(page, "Services")).toContainText("The leader runs an older version");
-  await expect(section(page, "Quorum")).toContainText("1 of 1");
-  await expect(page.getByRole("alert")).toHaveCount(0);
-  await page.unrouteAll();
-  await expect(rowOf(page, "carts")).toBeVisible();
-});

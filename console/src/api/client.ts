@@ -20,11 +20,6 @@ export class ApiError extends Error {
   get isTransient(): boolean {
     return this.status === 0 || this.status >= 500 || this.problem.retryable === true;
   }
-
-  /** True if an older node, such as the leader during an upgrade, does not have the call. */
-  get isUnknownCall(): boolean {
-    return this.problem.code === "unimplemented" || this.problem.detail === "there is no such path";
-  }
 }
 
 export function asApiError(error: unknown): ApiError {

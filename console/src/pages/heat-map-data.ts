@@ -35,11 +35,7 @@ export interface Heat {
 
 /** Returns undefined if the leader has seen no load. */
 export function heatOf({ columns: given, marks, interval }: Response): Heat | undefined {
-  // A leader of 0.3.0 has only whole units.
-  const reported = given.map(({ at, loads, loadsMilli }) => ({
-    at,
-    loads: loadsMilli?.length ? loadsMilli.map((load) => load / 1000) : loads,
-  }));
+  const reported = given.map(({ at, loadsMilli }) => ({ at, loads: loadsMilli.map((load) => load / 1000) }));
   const total = sum(reported.map(({ loads }) => sum(loads)));
   const [oldest] = reported;
   if (!oldest || total === 0) return undefined;

@@ -56,10 +56,7 @@ async function readServices(reader: Reader, troubled: string[], limit: number): 
   return { ...list, items: items.sort((a, b) => rank(b) - rank(a)) };
 }
 
-function Unknown({ error }: { error?: ApiError }) {
-  if (error?.isUnknownCall) {
-    return <Notice tone="quiet">The leader runs an older version. Services appear once it is upgraded.</Notice>;
-  }
+function Unknown() {
   return (
     <Notice tone="warn">
       This page cannot tell which keys are served now. If the control plane is down, peers stop their exclusive shards
@@ -70,7 +67,7 @@ function Unknown({ error }: { error?: ApiError }) {
 
 /** Returns true for an error that `Unknown` does not explain. */
 function isRefusal(error?: ApiError): boolean {
-  return error !== undefined && !error.isTransient && !error.isUnknownCall;
+  return error !== undefined && !error.isTransient;
 }
 
 export function ServicesPage() {
@@ -105,7 +102,7 @@ function ServiceTable({ first }: { first: number }) {
   const measures = MEASURES.map((measure) => [measure.title, (it: Service) => isKnown && formatted(measure, it)]);
   return (
     <>
-      {isUnknown && <Unknown error={query.error} />}
+      {isUnknown && <Unknown />}
       {(query.data || !isUnknown) && (
         <ListTable
           query={isUnknown ? { ...query, error: undefined } : query}
@@ -145,7 +142,7 @@ export function ServicePage({ name }: { name: string }) {
       {isKnown || isLoading || isRefusal(query.error) ? (
         <Loaded query={{ ...query, data: service }}>{(service) => <Present service={service} />}</Loaded>
       ) : (
-        <Unknown error={query.error} />
+        <Unknown />
       )}
       {service && <Namespaces service={service} />}
     </Page>

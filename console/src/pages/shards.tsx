@@ -1,6 +1,5 @@
 // Lists of shards, and the page of one shard.
 
-import { useContext } from "preact/hooks";
 import { ActionButtons } from "../actions/buttons";
 import { shardActions } from "../actions/catalog";
 import type { Reader } from "../api/client";
@@ -8,7 +7,7 @@ import type { Change, Serving, Shard } from "../api/types";
 import { POLL_MS } from "../state/live";
 import { record, useList, useQuery } from "../state/query";
 import { href, useParam } from "../state/router";
-import { SummaryContext, useIsKnown } from "../state/summary";
+import { useIsKnown } from "../state/summary";
 import { EnumFilter, FilterField, SelectField } from "../ui/fields";
 import { words } from "../ui/format";
 import { Facts, Loaded, Page, Section } from "../ui/layout";
@@ -19,8 +18,7 @@ import { Badge, RecordLink, reasonOf, Time } from "../ui/text";
 
 /** The most shards of one owner among which a shard's neighbours are searched. */
 const SIBLINGS_MAX = 5000;
-/** Lists omit `serving` for served shards, and older nodes for all. From this feature level, no node is older. */
-const SERVING_LEVEL = 5;
+/** Lists omit `serving` for served shards. */
 const SERVED: Serving = { state: "SERVED", cause: "", detail: "", peer: "" };
 
 interface Filter {
@@ -73,7 +71,6 @@ export function ShardTable({ first, empty, ...filter }: Filter & { first?: numbe
     first,
   });
   const isKnown = useIsKnown(shards);
-  const implied = (useContext(SummaryContext).status.data?.featureLevel ?? 0) >= SERVING_LEVEL ? SERVED : undefined;
   return (
     <ListTable
       query={shards}
@@ -81,7 +78,7 @@ export function ShardTable({ first, empty, ...filter }: Filter & { first?: numbe
       empty={empty}
       columns={{
         Shard: (shard) => <RecordLink kind="shard" id={`${shard.namespace}/${shard.shard}`} />,
-        Serving: ({ serving = implied }) => serving && <ServingBadge serving={serving} isKnown={isKnown} />,
+        Serving: ({ serving = SERVED }) => <ServingBadge serving={serving} isKnown={isKnown} />,
         Status: (shard) => <StatusBadge status={shard.status} />,
         Cause: ({ serving }) => isKnown && serving?.cause && <code title={serving.detail}>{serving.cause}</code>,
         Since: ({ serving }) => isKnown && serving?.since && <Time at={serving.since} />,

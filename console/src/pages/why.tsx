@@ -67,9 +67,6 @@ function Result({ read, endsNow }: { read: (reader: Reader) => Promise<Timeline>
   const query = useQuery(read, [], { on: [], everyMs: endsNow ? POLL_MS : undefined });
   const isKnown = useIsKnown(query);
   const { status } = useContext(SummaryContext);
-  if (query.error?.isUnknownCall) {
-    return <Notice tone="quiet">A node runs an older version. Timelines appear once it is upgraded.</Notice>;
-  }
   return (
     <Loaded query={query}>
       {(timeline) => (

@@ -7,7 +7,7 @@ import { Notice } from "./layout";
 import { Badge, Message, RecordLink, Time, toneOf } from "./text";
 
 interface Props {
-  /** Older nodes send none. */
+  /** Absent if the node cannot tell, as for a time outside its history. */
   serving?: Serving;
   /** False if the fact may be out of date. */
   isKnown: boolean;
