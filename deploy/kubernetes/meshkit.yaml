@@ -346,7 +346,7 @@ spec:
                 "secret": "meshkit-node-3"
               }
             ],
-            "checksum": "8b9c52468412964df8a5bf6b4badff0cce77e96ff83028ace82fdd52dce0b34b",
+            "checksum": "de6be137b207099700b27ca686a4850d4c39518a42daa7ab67a7d9c6bd7a89c7",
             "clientNamespaces": [
               "meshkit"
             ],
@@ -419,7 +419,7 @@ metadata:
     app.kubernetes.io/instance: meshkit
     app.kubernetes.io/name: meshkit
   annotations:
-    meshkit/checksum: "8b9c52468412964df8a5bf6b4badff0cce77e96ff83028ace82fdd52dce0b34b"
+    meshkit/checksum: "de6be137b207099700b27ca686a4850d4c39518a42daa7ab67a7d9c6bd7a89c7"
     meshkit/chart: "meshkit"
     meshkit/one-voter-per-machine: "true"
 spec:
