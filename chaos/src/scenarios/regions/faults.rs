@@ -14,7 +14,7 @@ use tokio::time::Instant;
 
 use super::{World, step::Step};
 use crate::world::{
-    Result, ensure,
+    Result,
     impairment::faults::LinkFault,
     layout::{Host, Layout, Region},
     operator::Promotion,
