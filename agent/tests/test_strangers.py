@@ -47,8 +47,10 @@ def listening(port: int, status: int, headers: dict[str, str]) -> Iterator[set[s
 
 def proxy_for_owner_at(service: Service, port: int) -> Agent:
     service.create(1)
-    options = {"context": service.mesh.context, "timeout": PATIENCE, "exit_proof": False}
-    member = service.stack.enter_context(Member.join(service.name, f"{HOST}:{port}", **options))
+    member = Member.join(
+        service.name, f"{HOST}:{port}", context=service.mesh.context, timeout=PATIENCE, exit_proof=False
+    )
+    service.stack.enter_context(member)
     wait_for(lambda: member.shards)
     return service.proxy("--key", "path:2", "--hold", "1s")
 
@@ -82,9 +84,14 @@ def test_address_is_probed_again_after_its_peer_has_closed_it(service: Service) 
 def test_grpc_server_that_rejects_the_probe_gets_no_call(service: Service) -> None:
     port, calls = free_port(), []
     proxy = proxy_for_owner_at(service, port)
-    handler = grpc.unary_unary_rpc_method_handler(lambda body, _: calls.append(body) or b"")
+
+    def echo(body: bytes, _: object) -> bytes:
+        calls.append(body)
+        return body
+
     threads = service.stack.enter_context(ThreadPoolExecutor())
-    server = grpc.server(threads, [grpc.method_handlers_generic_handler("Echo", {"k": handler})])
+    methods = grpc.method_handlers_generic_handler("Echo", {"k": grpc.unary_unary_rpc_method_handler(echo)})
+    server = grpc.server(threads, [methods])
     server.add_insecure_port(f"{HOST}:{port}")
     server.start()
     service.stack.callback(server.stop, 0)
