@@ -285,7 +285,6 @@ impl History {
                 .map(|(at, unit)| (*at, unit.clone()))
                 .collect(),
             head: self.head.min(upto),
-            ..*self
         }
     }
 

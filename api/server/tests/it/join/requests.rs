@@ -7,7 +7,7 @@ use proto::v1::{self, join_service_client::JoinServiceClient};
 use serde_json::json;
 
 use super::{Caller, JOIN, create, orders, process};
-use crate::world::{ADMIN, OPERATE, World};
+use crate::world::{OPERATE, World};
 
 #[tokio::test]
 async fn retries_return_the_same_secret_and_dry_runs_and_reads_return_none() {
