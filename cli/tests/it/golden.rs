@@ -2,7 +2,9 @@
 
 use std::path::PathBuf;
 
-use proto::v1::{ListAuditRecordsResponse, ListOperationsResponse, ListPeersResponse, Problem, Status};
+use proto::v1::{
+    ListAuditRecordsResponse, ListOperationsResponse, ListPeersResponse, ListServicesResponse, Problem, Status,
+};
 use tonic::Code;
 
 use crate::{
@@ -82,6 +84,7 @@ fn node() -> Fake {
         .says("GetOperation", [Reply::ok(&records::operations()[0])])
         .says("ListAuditRecords", [Reply::ok(&audit)])
         .says("SetLogLevel", [Reply::ok(&records::log_level())])
+        .says("ListServices", [Reply::ok(&ListServicesResponse::default())])
         .says("GetStatus", [Reply::ok(&records::status())]);
     node
 }

@@ -2,7 +2,7 @@
 
 use std::process::{Command, Output};
 
-use proto::v1::{ListShardsResponse, Serving, Shard, Status, serving::State, status::Finding};
+use proto::v1::{ListServicesResponse, ListShardsResponse, Serving, Shard, Status, serving::State, status::Finding};
 
 use crate::{
     fake::{Fake, Reply},
@@ -50,7 +50,8 @@ fn node_with(mut findings: Vec<Finding>, findings_omitted: u32) -> Fake {
     };
 
     let node = Fake::default();
-    node.says("GetStatus", [Reply::ok(&status)]);
+    node.says("GetStatus", [Reply::ok(&status)])
+        .says("ListServices", [Reply::ok(&ListServicesResponse::default())]);
     node
 }
 
