@@ -152,3 +152,19 @@ def test_worker_whose_router_is_stuck_is_not_ready_and_the_status_names_it(
     with DevMesh(tmp_path, "--service", "orders", "--shards", "1") as mesh, Client(mesh.context) as admin:
         app = wrap("orders", context=mesh.data_dir / "orders.toml", name="worker")
         asyncio.run(main())
+
+
+def test_router_that_resumes_finds_a_namespace_that_was_created_again(mesh: DevMesh, tmp_path: Path) -> None:
+    name, cache = "created-again", tmp_path / "map"
+    mesh.cli("namespaces", "create", name, "--service", name, "--shards", "2", "--wait")
+    Router.connect(name, context=mesh.context, cache=cache).close()
+
+    # The watch replays this change without a shard count, because its namespace is gone by then.
+    mesh.cli("shards", "disable", f"{name}/0", "--yes")
+    mesh.cli("namespaces", "delete", name, "--force", "--confirm", name, "--yes", "--wait")
+    mesh.cli("namespaces", "create", name, "--service", name, "--shards", "3", "--wait")
+    with (
+        Member.join(name, "127.0.0.1:1", context=mesh.context, timeout=PATIENCE) as member,
+        Router.connect(name, context=mesh.context, cache=cache) as router,
+    ):
+        wait_for_owner(router, member.id)

@@ -130,8 +130,13 @@ class Follower:
     async def _apply(self, update: Update, feed: Feed) -> None:
         received = LEASE_CLOCK()
         build = partial(self.map.updated, update, feed.mesh, feed.epoch, feed.resume_token)
-        # A large snapshot would stall the loop, which may also carry a peer's heartbeats.
-        self.map = await in_thread(build) if update.is_snapshot else build()
+        try:
+            # A large snapshot would stall the loop, which may also carry a peer's heartbeats.
+            self.map = await in_thread(build) if update.is_snapshot else build()
+        except MeshError:
+            # The changes of a deleted namespace have no shard count. Only a snapshot gets past them.
+            self.map = replace(self.map, resume_token="")
+            raise
         # A resumed watch first replays old changes, which confirm nothing.
         if update.is_snapshot or update.is_progress or self.confirmed_until > -math.inf:
             self.confirmed_until = received + _CONFIRMED_FOR
