@@ -128,7 +128,8 @@ impl Handle {
         });
         let (why, cure) = if !blockers.is_empty() {
             let cure = "start this release on every node. Remove a node that is lost for good with `mesh members remove \
-                        ID`, and give up a lost region with `mesh clusters apply ID --state maintenance`";
+                        ID`. For a lost region, save `mesh clusters get ID -o yaml` in a file, set its `state` to \
+                        MAINTENANCE, and run `mesh clusters apply -f FILE`";
             (blockers.join("; "), cure.to_owned())
         } else if !is_active {
             let why = "this cluster is not active, and gets the level from the active one";

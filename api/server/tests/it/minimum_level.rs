@@ -162,7 +162,7 @@ async fn passive_cluster_waits_for_the_active_one_which_names_it_and_can_give_it
     let active = World::at_level(1, Config::default(), FEATURE_LEVEL_MIN - 1).await;
     let (active, passive) = beside(active, 1).await;
     assert_refuses(&passive, 1, "this cluster is not active", "upgrade the active cluster").await;
-    assert_refuses(&active, 1, "cluster c2 is only known", "--state maintenance").await;
+    assert_refuses(&active, 1, "cluster c2 is only known", "MAINTENANCE").await;
 
     let current = call(&active, 1, "clusters.get", "c2", None).await;
     let etag = format!("\"{}\"", current["etag"].as_str().unwrap());
