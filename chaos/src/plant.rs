@@ -16,7 +16,7 @@ pub struct Plant {
     pub name: &'static str,
     /// The wrong behaviour.
     pub effect: &'static str,
-    /// What it breaks.
+    /// The subject of the invariants that it breaks.
     subject: Subject,
 }
 

@@ -164,19 +164,19 @@ pub struct SkippedNemesis {
     pub allowed: bool,
 }
 
-/// What a guarantee is about.
+/// The subject of a guarantee.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Subject {
-    /// What the mesh does: one owner, rising tokens, no lost write, and recovery. A violation fails every run.
+    /// The behaviour of the mesh: one owner, rising tokens, no lost write, and recovery. A violation fails every run.
     Safety,
-    /// What the mesh tells its operator, as in `mesh status` and `mesh why`. A run may tolerate a violation.
+    /// The answers to an operator, as of `mesh status` and `mesh why`. A run may tolerate a violation.
     Reports,
 }
 
 /// A broken guarantee.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
-    /// What the guarantee is about.
+    /// The subject of the guarantee.
     pub subject: Subject,
     /// The guarantee, such as `linearizability`.
     pub guarantee: String,

@@ -1,7 +1,7 @@
 # shellcheck shell=bash
 # The seeds of the long steps, and the record of their passes. A pass counts until the step's inputs or its seed change.
 #
-# - MESHKIT_LONG_SEED: the first seed of all steps, instead of the fixed ones in seeds.txt. Nobody has tried such seeds,
+# - MESHKIT_LONG_SEED: the first seed of all steps, instead of the fixed ones in seeds.txt. Such seeds are untried,
 #   so the run tolerates a wrong or vague report of the mesh, and lists it. Only safety fails it.
 # - MESHKIT_LONG_SIZE: multiplies the amount of work (10).
 

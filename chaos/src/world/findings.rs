@@ -5,20 +5,20 @@ use fleet::ownership::Observations;
 /// Maximum number of violations that one invariant reports.
 const REPORTED_MAX: usize = 10;
 
-/// What an invariant is about.
+/// The subject of an invariant.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Subject {
-    /// What the mesh does: one owner, rising tokens, no lost write, and recovery. A violation fails every run.
+    /// The behaviour of the mesh: one owner, rising tokens, no lost write, and recovery. A violation fails every run.
     #[default]
     Safety,
-    /// What the mesh tells its operator, as in `mesh status` and `mesh why`. A run may tolerate a violation.
+    /// The answers to an operator, as of `mesh status` and `mesh why`. A run may tolerate a violation.
     Reports,
 }
 
 /// The result of one invariant.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Findings {
-    /// What the invariant is about.
+    /// The subject of the invariant.
     pub subject: Subject,
     /// Number of checks made.
     pub checked: usize,
