@@ -6,6 +6,7 @@
 mod checksums;
 mod contract;
 mod layer;
+mod one_node;
 mod stored_files;
 mod upgrade;
 
@@ -201,11 +202,17 @@ pub fn level_is_raised_only_as_needed(release: Release, run: impl Fn(&str) -> Ou
 }
 
 /// Asserts that today's `mesh` shows the items that the release's showed. `lists` has them by command.
+/// It leaves out a namespace that was being deleted, because the node completes that after a lease.
 pub fn lists_are_kept(lists: &Value, run: impl Fn(&str) -> Output) {
+    let lasting = |items: &Value| {
+        let items = items.as_array().unwrap().iter();
+        Value::from_iter(items.filter(|item| item["phase"] != "DELETING").cloned())
+    };
     for (line, wanted) in lists.as_object().unwrap() {
         let found = run(&format!("{line} -o json")).ok().unwrap().json().unwrap();
+        let (found, wanted) = (lasting(&found["items"]), lasting(wanted));
         assert!(wanted[0].is_object(), "{line}: {wanted}");
-        assert!(includes(&found["items"], wanted), "{line}: {found}\nnot {wanted}");
+        assert!(includes(&found, &wanted), "{line}: {found}\nnot {wanted}");
     }
 }
 

@@ -9,6 +9,7 @@ mod forwarding;
 mod regions;
 mod stored_data;
 mod unfinalized;
+mod versions;
 
 use std::{ffi::OsStr, fs, path::Path, time::Duration};
 
@@ -37,28 +38,12 @@ use harness::{
 use proto::v1::{GetPeerRequest, PatchPeerRequest};
 use serde_json::{Value, json};
 
-use super::{LATEST, includes};
+use self::versions::{
+    MESH, NEW, NEW_LEVEL, OLD, OLD_LEVEL, TODAY, released_mesh_verifies_the_trail, replaced, run, upgrade,
+};
+use super::includes;
 
 const RUNBOOK: &str = "operating/upgrade.md";
-/// The version of the latest release, and the highest feature level that it supports.
-const OLD: &str = LATEST.version;
-const OLD_LEVEL: u32 = LATEST.level;
-
-/// Today's version, and the level that its nodes raise a mesh to.
-const NEW: &str = env!("CARGO_PKG_VERSION");
-const NEW_LEVEL: u32 = statemachine::FEATURE_LEVEL;
-
-/// Today's programs.
-const TODAY: &str = "meshkit-node";
-const MESH: &str = "mesh";
-
-fn released_mesh_of_one() -> Mesh {
-    let options = Options {
-        nodes: 1,
-        ..Options::default()
-    };
-    Mesh::start_as(options, Programs::RELEASED_NODE).unwrap()
-}
 
 /// Returns the commands of one step.
 fn step(heading: &str) -> Vec<String> {
@@ -76,13 +61,6 @@ fn typed(mesh: &Mesh, node: u64, command: &str) -> Output {
     sh(mesh, mesh.scratch(), &line, &[])
 }
 
-/// Stops a node gracefully and starts it with another program, like `systemctl restart` after a package upgrade.
-fn replaced(mesh: &mut Mesh, node: u64, program: &str) {
-    stop_node(mesh, node);
-    mesh.restart_as(node, program).unwrap();
-    mesh.wait_ready(node, SOON).unwrap();
-}
-
 /// Starts a node with the released program, which must exit with code 3 and log `why`. Returns its log.
 fn refuses_to_run(mesh: &mut Mesh, node: u64, why: &str) -> String {
     let log = mesh.node(node).unwrap().log.clone();
@@ -96,32 +74,6 @@ fn refuses_to_run(mesh: &mut Mesh, node: u64, why: &str) -> String {
         "the reason is missing: {said}"
     );
     said
-}
-
-/// Returns the output of `mesh upgrade status`.
-fn upgrade(mesh: &Mesh) -> Value {
-    mesh.mesh(["upgrade", "status", "-o", "json"])
-        .ok()
-        .unwrap()
-        .json()
-        .unwrap()
-}
-
-/// Waits until the mesh reports these versions for its nodes, in order of id.
-fn run(mesh: &Mesh, versions: [&str; 3]) {
-    let mut last = Value::Null;
-    let told = wait_until(SOON, "the versions", || {
-        last = upgrade(mesh);
-        let nodes = last["nodes"].as_array().unwrap();
-        let mut found: Vec<_> = nodes
-            .iter()
-            .map(|node| (node["node"].as_u64(), node["version"].as_str()))
-            .collect();
-        found.sort_unstable();
-        let expected = (1..).zip(versions).map(|(node, version)| (Some(node), Some(version)));
-        found.into_iter().eq(expected)
-    });
-    told.unwrap_or_else(|error| panic!("{error}: {last}"));
 }
 
 /// Asserts that `mesh upgrade finalize --yes` is refused with `code`, and returns the `detail`.
@@ -156,16 +108,6 @@ fn works_as_released(mesh: &Mesh) {
         };
         let (released, today) = (json(Programs::RELEASED_MESH), json(MESH));
         assert!(includes(&today, &released), "{line}: {today}\nwas {released}");
-    }
-}
-
-/// The released `mesh` verifies the nodes' trail, and an export that today's `mesh` has taken.
-fn released_mesh_verifies_the_trail(mesh: &Mesh) {
-    let file = format!("{}.jsonl", unique("today"));
-    mesh.mesh(["audit", "export", &file]).ok().unwrap();
-    for line in ["audit verify", &format!("audit verify --file {file}")] {
-        let released = mesh.run_as(Programs::RELEASED_MESH, "admin", line.split(' '));
-        released.ok().unwrap();
     }
 }
 

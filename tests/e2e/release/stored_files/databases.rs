@@ -31,7 +31,7 @@ assert database.execute("PRAGMA integrity_check").fetchall() == [("ok",)]
 print(json.dumps([text for (text,) in database.execute("SELECT text FROM notes ORDER BY rowid")]))
 "#;
 
-/// What the store must hold.
+/// The content that the store must have.
 #[derive(Deserialize)]
 struct Content {
     /// The acknowledged notes, by key and by database.

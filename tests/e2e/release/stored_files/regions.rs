@@ -2,6 +2,8 @@
 //!
 //! West is active after an emergency failover, and east holds a tail. The context names only east.
 
+use std::fs;
+
 use harness::{SOON, wait_until};
 use serde_json::Value;
 use statemachine::FEATURE_LEVEL_MIN;
@@ -53,6 +55,37 @@ fn regions_witness_tail_and_routing_file_are_opened_and_fail_over_again(release:
     assert_eq!(status()["active"], "east");
     run("peers cordon cut-2 --reason today").ok().unwrap();
     run("audit verify").ok().unwrap();
+}
+
+#[test]
+fn recovered_region_of_an_older_level_serves_once_it_is_promoted_and_the_lost_one_is_given_up() {
+    let folder = Folder::open(FOURTH, "regions", "127.77.0.9:17401");
+    let run = |line: &str| folder.run(&format!("{line} --endpoints https://127.77.0.2:17401"));
+
+    // Only a change of its address lets the only member be recovered.
+    let config = fs::read_to_string(folder.path("west/node.toml")).unwrap();
+    fs::write(folder.path("west/node.toml"), config.replace(":17501", ":17502")).unwrap();
+    let recover = "recover --force-single --config west/node.toml --confirm west";
+    let recovered = folder.command("meshkit-node", recover).output().unwrap();
+    assert!(recovered.status.success(), "{}", folder.log());
+
+    let _witness = folder.spawn("witness --config witness/witness.toml");
+    let _west = folder.spawn("--config west/node.toml");
+    let waits_for = |cause: &str| {
+        let is_named = || run("peers list --request-timeout 2s").stderr.contains(cause);
+        wait_until(SOON, cause, is_named).unwrap_or_else(|error| panic!("{error}\n{}", folder.log()));
+    };
+    waits_for("this cluster is not active");
+
+    let promote = "clusters promote west --emergency --fencing manual --allow-data-loss --confirm west --reason lost";
+    run(promote).ok().unwrap();
+    waits_for("cluster east is only known to support");
+
+    let descriptor = run("clusters get east -o yaml").ok().unwrap().stdout;
+    fs::write(folder.path("east.yaml"), descriptor.replace("PASSIVE", "MAINTENANCE")).unwrap();
+    run("clusters apply -f east.yaml").ok().unwrap();
+    wait_until(SOON, "the raise", || run("peers get after").success()).unwrap();
+    level_is_raised_only_as_needed(FOURTH, run);
 }
 
 /// West raises the feature level once east has reported that it supports the new one.

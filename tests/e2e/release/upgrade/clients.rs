@@ -15,11 +15,11 @@ use harness::{
 };
 use serde_json::json;
 
-use super::released_mesh_of_one;
+use super::versions::released_mesh_of_one;
 use crate::services::{
     PYTHON, RUST,
-    exit_proofs::crash_after_failover,
-    hand_over::{ExamplePeers, NAMESPACE, endpoint},
+    example_peers::{ExamplePeers, NAMESPACE, endpoint},
+    regional_crash::crash_after_failover,
 };
 
 fn start_map(mesh: &Mesh) -> ShardMap {

@@ -14,7 +14,7 @@ use harness::{
 };
 use serde_json::json;
 
-use super::{TODAY, replaced};
+use super::versions::{TODAY, replaced};
 
 const ORDERS: &str = "mesh.operate:service/orders";
 

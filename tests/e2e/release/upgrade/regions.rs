@@ -2,7 +2,7 @@
 
 use harness::{Programs, Regions, SOON, wait_until};
 
-use super::released_mesh_of_one;
+use super::versions::released_mesh_of_one;
 use crate::regions::operator::run;
 
 #[test]

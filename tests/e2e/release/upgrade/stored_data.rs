@@ -1,11 +1,11 @@
 //! The release's programs read what today's have made of the release's data. An operator needs that to roll back.
 
-use harness::{Programs, SOON, api::audit::verify_audit, operator::restarts::stop_node};
+use harness::{Programs, SOON, api::audit::verify_audit, free_addresses, operator::restarts::stop_node};
 
-use super::{released_mesh_verifies_the_trail, replaced};
+use super::versions::{released_mesh_verifies_the_trail, replaced};
 use crate::release::{
     LATEST,
-    stored_files::{equals, released, restored},
+    one_node::{equals, released, restored},
 };
 
 /// The trail has every command of the release, so this also notices a new field in audit records.
@@ -29,6 +29,10 @@ fn released_node_runs_on_the_result_of_todays_restore_and_recovery() {
     replaced(&mut mesh, 1, Programs::RELEASED_NODE);
     verify_audit(&mesh);
 
+    // A recovery is refused unless it has a member to remove.
+    let [api, raft] = free_addresses().unwrap();
+    let add = ["members", "add", "4", "--api", &api, "--raft", &raft];
+    mesh.mesh(add).ok().unwrap();
     stop_node(&mut mesh, 1);
     let config = mesh.node(1).unwrap().config.to_str().unwrap();
     let recover = ["recover", "--force-single", "--config", config, "--confirm", "rescue"];
