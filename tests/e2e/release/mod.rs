@@ -202,18 +202,32 @@ pub fn level_is_raised_only_as_needed(release: Release, run: impl Fn(&str) -> Ou
 }
 
 /// Asserts that today's `mesh` shows the items that the release's showed. `lists` has them by command.
-/// It leaves out a namespace that was being deleted, because the node completes that after a lease.
 pub fn lists_are_kept(lists: &Value, run: impl Fn(&str) -> Output) {
-    let lasting = |items: &Value| {
-        let items = items.as_array().unwrap().iter();
-        Value::from_iter(items.filter(|item| item["phase"] != "DELETING").cloned())
-    };
     for (line, wanted) in lists.as_object().unwrap() {
         let found = run(&format!("{line} -o json")).ok().unwrap().json().unwrap();
-        let (found, wanted) = (lasting(&found["items"]), lasting(wanted));
+        let (found, wanted) = (without_deletions(&found["items"]), without_deletions(wanted));
+        let wanted = Value::from_iter(wanted.into_iter().map(without_pending_verdict));
+        let found = Value::from(found);
         assert!(wanted[0].is_object(), "{line}: {wanted}");
         assert!(includes(&found, &wanted), "{line}: {found}\nnot {wanted}");
     }
+}
+
+/// Leaves out a namespace that is being deleted. Today's node completes that deletion after a lease.
+fn without_deletions(items: &Value) -> Vec<Value> {
+    let items = items.as_array().unwrap().iter();
+    items.filter(|item| item["phase"] != "DELETING").cloned().collect()
+}
+
+/// Removes the fields of a suspect peer that change when today's node declares it dead, after its lease.
+fn without_pending_verdict(mut item: Value) -> Value {
+    if item["health"] == "SUSPECT" {
+        let fields = item.as_object_mut().unwrap();
+        for name in ["health", "version", "etag", "changedAt", "changedRevision"] {
+            fields.remove(name);
+        }
+    }
+    item
 }
 
 /// Asserts that a manifest which the release exported still describes its mesh: there is nothing to apply, and today's
