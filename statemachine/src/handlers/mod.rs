@@ -164,13 +164,10 @@ fn check_operations_limit(view: &View<'_>, drained: Option<&PeerId>) -> Result<(
     )
 }
 
-/// Returns the reason to store with a peer's status. Feature level 1 stores none.
+/// Returns the reason to store with a peer's status.
 fn status_reason(view: &View<'_>, status: PeerStatus) -> String {
     match status {
         PeerStatus::Active => String::new(),
-        PeerStatus::Cordoned | PeerStatus::Draining | PeerStatus::Drained if view.mesh.feature_level() < 2 => {
-            String::new()
-        }
         PeerStatus::Cordoned | PeerStatus::Draining | PeerStatus::Drained => view.origin.reason.clone(),
     }
 }

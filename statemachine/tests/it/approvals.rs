@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use meshkit_statemachine::{
     ApprovalId, ApproveStaged, Command, Conditions, CordonPeer, DeregisterPeer, DrainPeer, EndStaged, Event,
-    FinalizeUpgrade, HoldAction, HoldShard, MeshId, NodeId, Origin, Outcome, PatchPeer, Proposal, Record, RecordedUnit,
-    RejectStaged, Rejection, Revision, RollbackConfig, SetConfig, UndrainPeer, dry_run, preview,
+    HoldAction, HoldShard, NodeId, Origin, Outcome, PatchPeer, Proposal, Record, RecordedUnit, RejectStaged, Rejection,
+    Revision, RollbackConfig, SetConfig, UndrainPeer, dry_run, preview,
     record::{Approval, ApprovalState, Approvers, HandOff, PeerStatus, Scope},
     staging,
 };
@@ -667,40 +667,6 @@ fn revision_precondition_is_checked_only_at_staging() {
     world.run(label(2, "x")).unwrap();
     decide(&mut world, "bob", approve(id, Scope::Operate)).unwrap();
     assert_eq!(status(&world, 1), PeerStatus::Draining);
-}
-
-/// Below feature level 2, approval rules, staged requests and their commands do not exist.
-#[test]
-fn approvals_are_unavailable_below_level_2() {
-    let mut world = World::at_level(1);
-    world.run(register(1)).unwrap();
-    let unknown = world.run(set("approvals.peers.drain", 1)).unwrap_err();
-    assert_eq!(
-        unknown,
-        Rejection::InvalidArgument {
-            field: "settings".into(),
-            why: "there is no setting `approvals.peers.drain`".into()
-        }
-    );
-    let id = ApprovalId::new("ap-1").unwrap();
-    for command in [
-        approve(&id, Scope::Admin),
-        reject(&id, Scope::Admin),
-        EndStaged {}.into(),
-    ] {
-        assert_eq!(world.run(command).unwrap_err().code(), "feature_level_too_low");
-    }
-    world
-        .run(
-            FinalizeUpgrade {
-                mesh: MeshId::new("m1").unwrap(),
-                to: 2,
-            }
-            .into(),
-        )
-        .unwrap();
-    world.run(set("approvals.peers.drain", 1)).unwrap();
-    stage(&mut world, "alice", drain(1));
 }
 
 #[test]

@@ -3,7 +3,6 @@
 
 use std::{fmt::Write as _, fs, path::PathBuf};
 
-use meshkit_statemachine::CordonPeer;
 use meshkit_statemachine::{
     ApplyCluster, ClusterId, Command, DrainPeer, Entry, Idempotency, NodeId, Outcome, PatchPeer, Proposal, Revision,
     RollbackConfig, SetConfig, Stamp, cluster,
@@ -22,8 +21,7 @@ pub fn hex(bytes: &[u8]) -> String {
 }
 
 /// Golden files that a release has frozen.
-const RELEASED: [&str; 26] = [
-    "level-1.txt",
+const RELEASED: [&str; 24] = [
     "level-2.txt",
     "level-3.txt",
     "level-3-joining.txt",
@@ -36,7 +34,6 @@ const RELEASED: [&str; 26] = [
     "level-5-limited-scopes.txt",
     "level-5-serving.txt",
     "level-6.txt",
-    "texts-level-1.txt",
     "texts-level-2.txt",
     "texts-level-3.txt",
     "texts-level-3-rejections.txt",
@@ -150,7 +147,6 @@ impl Transcript {
     }
 }
 
-/// At level 1, every release must write bytes that level 1 releases can read.
 #[test]
 fn read_only_role_is_stored_at_level_4_until_the_node_is_removed() {
     let mut transcript = Transcript::at_level(4);
@@ -182,15 +178,6 @@ fn read_only_role_is_stored_at_level_4_until_the_node_is_removed() {
         writeln!(transcript.text, "Cluster {} {}", hex(key), hex(value)).unwrap();
     }
     golden("level-4-read-only.txt", &transcript.text);
-}
-
-#[test]
-fn level_1() {
-    let mut transcript = Transcript::at_level(1);
-    transcript.basics();
-    let peer = transcript.world.state.mesh.peer(&peer_id(1)).unwrap();
-    assert_eq!(peer.status_reason, "", "level 1 stores no reason");
-    transcript.golden("level-1.txt");
 }
 
 mod level_2 {
@@ -481,38 +468,9 @@ mod level_2 {
         stage(transcript, "bob");
     }
 
-    /// The new level's behaviour starts exactly with the command after the raise.
-    #[test]
-    fn behaviour_changes_exactly_when_the_level_is_raised() {
-        let mut world = World::at_level(1);
-        world.run(register(1)).unwrap();
-        world.run(register(2)).unwrap();
-        let checkpoint = world.checkpoint(Revision(2));
-        world.run(checkpoint).unwrap();
-        world.now_ms += 900_000;
-        let cordon = |world: &mut World, n| {
-            let mut proposal = world.proposal(CordonPeer { id: peer_id(n) }.into());
-            proposal.origin.reason = "fan".into();
-            world.propose(proposal);
-            world.state.mesh.peer(&peer_id(n)).unwrap().status_reason.clone()
-        };
-        assert_eq!(cordon(&mut world, 1), "");
-        let command = compact(&world, Revision(3));
-        assert_eq!(world.run(command.clone()).unwrap_err().code(), "feature_level_too_low");
-        let finalize = FinalizeUpgrade {
-            mesh: MeshId::new("m1").unwrap(),
-            to: 2,
-        };
-        world.run(finalize.into()).unwrap();
-        assert_eq!(cordon(&mut world, 2), "fan");
-        world.run(command).unwrap();
-        assert_eq!(world.state.mesh.floor(), Revision(3));
-        assert_eq!(world.reload().head_row(), world.state.head_row());
-    }
-
     #[test]
     fn every_released_level_is_raised_to_the_newest() {
-        for level in 1..FEATURE_LEVEL {
+        for level in 2..FEATURE_LEVEL {
             let mut world = World::at_level(level);
             world.run(register(1)).unwrap();
             let (mesh, to) = (MeshId::new("m1").unwrap(), FEATURE_LEVEL);

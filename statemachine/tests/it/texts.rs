@@ -98,13 +98,6 @@ fn of_rejection(rejection: &Rejection) -> Vec<&str> {
 }
 
 #[test]
-fn texts_of_level_1_are_those_of_the_first_release() {
-    let mut script = Script::at_level(1);
-    mesh::every_level(&mut script);
-    golden("texts-level-1.txt", &script.text);
-}
-
-#[test]
 fn texts_of_level_2_are_those_of_the_first_release() {
     golden("texts-level-2.txt", &all_scenarios(2));
 }

@@ -25,7 +25,7 @@ use harness::{
 };
 use serde_json::Value;
 use statemachine::{
-    self as sm, ClusterId, FEATURE_LEVEL, FEATURE_LEVEL_MIN,
+    self as sm, ClusterId, FEATURE_LEVEL,
     backup::{Encoder, Header, Row, TABLES},
     record::{Overrides, PeerSpec},
 };
@@ -238,31 +238,12 @@ fn a_backup_is_verified_and_restored(release: Release) {
     mesh.stop().unwrap();
 }
 
-/// No release has created a mesh at feature level 1, so the test builds its backup.
-#[test]
-fn a_mesh_of_level_1_is_opened_and_raised() {
-    let mut mesh = restored(LATEST, &made(1, Overrides::new()));
-    let level = |mesh: &Mesh| {
-        let status = mesh.mesh(["upgrade", "status", "-o", "json"]).ok().unwrap();
-        status.json().unwrap()["featureLevel"].clone()
-    };
-    assert_eq!(level(&mesh), FEATURE_LEVEL_MIN);
-    mesh.mesh(["peers", "cordon", "p1", "--reason", "fan"]).ok().unwrap();
-
-    mesh.mesh(["upgrade", "finalize", "--yes"]).ok().unwrap();
-    assert_eq!(level(&mesh), FEATURE_LEVEL);
-    stop(&mut mesh);
-    start(&mut mesh);
-    verify_audit(&mesh);
-    mesh.stop().unwrap();
-}
-
 /// If a release renames or drops a setting, the stored value remains. It must be shown, not silently lost.
 #[test]
 fn settings_of_another_release_are_kept_shown_and_reset() {
     let (limit, rule) = ("limits.retired", "approvals.peers.retire");
     let settings = [(limit, 9), (rule, 2)].map(|(name, value)| (name.to_owned(), value));
-    let mesh = restored(LATEST, &made(FEATURE_LEVEL, settings.into()));
+    let mesh = restored(LATEST, &made(settings.into()));
     let log = || fs::read_to_string(&mesh.node(1).unwrap().log).unwrap();
     let set = || mesh.mesh(["config", "list", "--set", "-o", "json"]).ok().unwrap();
     let listed = set();
@@ -300,15 +281,15 @@ fn settings_of_another_release_are_kept_shown_and_reset() {
     mesh.stop().unwrap();
 }
 
-/// Builds the backup of a mesh at a feature level, with these settings and one peer.
-fn made(feature_level: u32, settings: Overrides) -> Vec<u8> {
+/// Builds the backup of a mesh with these settings and one peer.
+fn made(settings: Overrides) -> Vec<u8> {
     let main = ClusterId::new(CLUSTER).unwrap();
     let init = sm::InitMesh {
         mesh: sm::MeshId::new(RELEASED_MESH_ID).unwrap(),
         cluster: main.clone(),
         timeline: sm::TimelineId(7),
         settings,
-        feature_level,
+        feature_level: FEATURE_LEVEL,
     };
     let spec = PeerSpec {
         cluster: main.clone(),

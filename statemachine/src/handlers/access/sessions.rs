@@ -30,10 +30,6 @@ impl Handler for BeginSession {
         Some((Kind::Session, self.id.to_string()))
     }
 
-    fn min_feature_level(&self) -> u32 {
-        2
-    }
-
     // A session grants no rights that its subject does not already have.
     fn approvers(&self, _mesh: &crate::MeshState) -> Approvers {
         Approvers::None
@@ -133,10 +129,6 @@ impl Handler for EndSessions {
 
     fn target(&self) -> Option<(Kind, String)> {
         self.id.map(|id| (Kind::Session, id.to_string()))
-    }
-
-    fn min_feature_level(&self) -> u32 {
-        2
     }
 
     // Revoking access must never wait for approval.

@@ -19,10 +19,6 @@ impl Handler for ApproveStaged {
         Some((Kind::Approval, self.id.to_string()))
     }
 
-    fn min_feature_level(&self) -> u32 {
-        2
-    }
-
     fn rules(&self) -> &'static [&'static Rule] {
         &[
             check::APPROVAL_EXISTS,
@@ -83,10 +79,6 @@ impl Handler for RejectStaged {
         Some((Kind::Approval, self.id.to_string()))
     }
 
-    fn min_feature_level(&self) -> u32 {
-        2
-    }
-
     fn rules(&self) -> &'static [&'static Rule] {
         &[
             check::APPROVAL_EXISTS,
@@ -125,10 +117,6 @@ impl Handler for EndStaged {
 
     fn target(&self) -> Option<(Kind, String)> {
         None
-    }
-
-    fn min_feature_level(&self) -> u32 {
-        2
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {

@@ -17,10 +17,6 @@ impl Handler for RecordChange {
         None
     }
 
-    fn min_feature_level(&self) -> u32 {
-        2
-    }
-
     // The change is made outside of apply, so it cannot be staged.
     fn approvers(&self, _mesh: &crate::MeshState) -> Approvers {
         Approvers::None

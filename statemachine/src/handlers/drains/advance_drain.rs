@@ -49,10 +49,8 @@ impl Handler for AdvanceDrain {
         match operation.steps.get_mut(step + 1) {
             Some(next) => {
                 next.phase = Phase::Active;
-                if view.mesh.feature_level() >= 2 {
-                    operation.detail = drain::describe_wait(view.mesh, drained, step + 1, before.terms.forced);
-                    operation.terms.waiting_since_wall_ms = Some(view.stamp.wall_ms);
-                }
+                operation.detail = drain::describe_wait(view.mesh, drained, step + 1, before.terms.forced);
+                operation.terms.waiting_since_wall_ms = Some(view.stamp.wall_ms);
             }
             None => {
                 operation.state = OperationState::Succeeded;

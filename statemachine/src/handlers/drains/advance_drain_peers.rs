@@ -17,10 +17,6 @@ impl Handler for AdvanceDrainPeers {
         Some((Kind::Operation, self.operation.to_string()))
     }
 
-    fn min_feature_level(&self) -> u32 {
-        2
-    }
-
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
         let outdated = || Rejection::OperationMoved {
             operation: self.operation.clone(),

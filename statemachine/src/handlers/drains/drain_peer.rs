@@ -55,10 +55,6 @@ impl Handler for DrainPeerWithTerms {
         Some((Kind::Peer, self.id.to_string()))
     }
 
-    fn min_feature_level(&self) -> u32 {
-        2
-    }
-
     fn rules(&self) -> &'static [&'static Rule] {
         &[
             check::FIELDS_VALID,
@@ -169,11 +165,8 @@ pub(super) fn check_active_left(view: &View<'_>, draining: &BTreeSet<&PeerId>, n
 /// Returns the first step of a drain: the peer stops accepting new work, and the operation is created.
 pub(super) fn start_drain(view: &View<'_>, before: &Peer, id: OperationId, mut terms: OperationOptions) -> Effects {
     let plan = drain::plan(view.mesh, before);
-    let mut detail = String::new();
-    if view.mesh.feature_level() >= 2 {
-        detail = drain::describe_wait(view.mesh, before, 1, terms.forced);
-        terms.waiting_since_wall_ms = Some(view.stamp.wall_ms);
-    }
+    let detail = drain::describe_wait(view.mesh, before, 1, terms.forced);
+    terms.waiting_since_wall_ms = Some(view.stamp.wall_ms);
     let operation = Operation {
         id,
         kind: OperationKind::DrainPeer(before.id.clone()),

@@ -88,10 +88,6 @@ impl Handler for DrainPeers {
         subject
     }
 
-    fn min_feature_level(&self) -> u32 {
-        2
-    }
-
     fn rules(&self) -> &'static [&'static Rule] {
         &[
             check::FIELDS_VALID,

@@ -17,10 +17,6 @@ impl Handler for ExpireDrain {
         Some((Kind::Operation, self.operation.to_string()))
     }
 
-    fn min_feature_level(&self) -> u32 {
-        2
-    }
-
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
         let operation = require_operation(view, &self.operation)?;
         let step = operation.active_step();

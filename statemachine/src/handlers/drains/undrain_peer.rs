@@ -138,12 +138,10 @@ fn end_early(view: &View<'_>, operation: &Operation, state: OperationState, why:
             Phase::Done | Phase::Skipped => {}
         }
     }
-    if view.mesh.feature_level() >= 2 {
-        operation.terms.waiting_since_wall_ms = None;
-        operation.steps.push(Step {
-            name: undone,
-            phase: Phase::Done,
-        });
-    }
+    operation.terms.waiting_since_wall_ms = None;
+    operation.steps.push(Step {
+        name: undone,
+        phase: Phase::Done,
+    });
     operation
 }

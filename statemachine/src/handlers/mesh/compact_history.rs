@@ -26,10 +26,6 @@ impl Handler for CompactHistory {
         Some((Kind::Mesh, self.mesh.to_string()))
     }
 
-    fn min_feature_level(&self) -> u32 {
-        2
-    }
-
     fn rules(&self) -> &'static [&'static Rule] {
         &[check::REVISION_IS_THERE, check::HISTORY_FREE]
     }

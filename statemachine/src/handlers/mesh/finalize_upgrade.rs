@@ -6,13 +6,6 @@ use crate::{
     selector::{QUOTES_SINCE, Selector, requote},
 };
 
-/// Returns the highest level that a rejection names. The rejection is hashed with the unit, so the value must depend on
-/// the current level and not on the build. Releases that run side by side then agree.
-const fn highest_known_level(current: u32) -> u32 {
-    // The first release knew levels 1 and 2.
-    if current < 2 { 2 } else { current }
-}
-
 impl Handler for FinalizeUpgrade {
     fn action(&self) -> &'static str {
         "upgrade.finalize"
@@ -40,7 +33,8 @@ impl Handler for FinalizeUpgrade {
             Rejection::FeatureLevelUnknown {
                 asked: self.to,
                 current,
-                known: highest_known_level(current),
+                // Nodes hash the rejection, so it must not depend on the build's own level.
+                known: current,
             }
         })?;
         let after = Mesh {

@@ -26,10 +26,6 @@ impl Handler for CreateNamespace {
         Some((Kind::Namespace, self.id.to_string()))
     }
 
-    fn min_feature_level(&self) -> u32 {
-        2
-    }
-
     fn rules(&self) -> &'static [&'static Rule] {
         &[
             check::FIELDS_VALID,
@@ -97,10 +93,6 @@ impl Handler for SetNamespacePolicy {
 
     fn target(&self) -> Option<(Kind, String)> {
         Some((Kind::Namespace, self.id.to_string()))
-    }
-
-    fn min_feature_level(&self) -> u32 {
-        2
     }
 
     fn rules(&self) -> &'static [&'static Rule] {
@@ -173,10 +165,6 @@ impl Handler for DeleteNamespace {
 
     fn target(&self) -> Option<(Kind, String)> {
         Some((Kind::Namespace, self.id.to_string()))
-    }
-
-    fn min_feature_level(&self) -> u32 {
-        2
     }
 
     fn rules(&self) -> &'static [&'static Rule] {

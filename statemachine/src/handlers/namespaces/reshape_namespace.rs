@@ -35,10 +35,6 @@ impl Handler for ReshapeNamespace {
         Some((Kind::Namespace, self.id.to_string()))
     }
 
-    fn min_feature_level(&self) -> u32 {
-        2
-    }
-
     fn rules(&self) -> &'static [&'static Rule] {
         &[
             check::NAMESPACE_EXISTS,
@@ -162,10 +158,6 @@ impl Handler for AdvanceReshape {
 
     fn target(&self) -> Option<(Kind, String)> {
         Some((Kind::Operation, self.operation.to_string()))
-    }
-
-    fn min_feature_level(&self) -> u32 {
-        2
     }
 
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {

@@ -95,10 +95,6 @@ impl Handler for ShapeNamespace {
         Some((Kind::Operation, self.operation.to_string()))
     }
 
-    fn min_feature_level(&self) -> u32 {
-        2
-    }
-
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
         let (before, namespace) = require_namespace_operation(view, &self.operation, || self.outdated())?;
         let id = &namespace.id;

@@ -17,10 +17,6 @@ impl Handler for ObservePeers {
         None
     }
 
-    fn min_feature_level(&self) -> u32 {
-        2
-    }
-
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
         if self.seen.len() > OBSERVED_MAX {
             let why = format!("{} peers are over the limit of {OBSERVED_MAX}", self.seen.len());

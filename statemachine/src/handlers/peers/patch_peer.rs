@@ -68,10 +68,6 @@ impl Handler for PatchPeerSpec {
         self.attributes.target()
     }
 
-    fn min_feature_level(&self) -> u32 {
-        2
-    }
-
     fn is_constant_time(&self) -> bool {
         true
     }

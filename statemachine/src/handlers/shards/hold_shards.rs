@@ -20,10 +20,6 @@ impl Handler for HoldShard {
         Some((Kind::Shard, self.id.to_string()))
     }
 
-    fn min_feature_level(&self) -> u32 {
-        2
-    }
-
     fn rules(&self) -> &'static [&'static Rule] {
         &[check::SHARD_EXISTS, check::SHARD_STEP_ALLOWED]
     }

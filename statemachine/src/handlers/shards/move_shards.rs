@@ -33,10 +33,6 @@ impl Handler for MoveShard {
         Some((Kind::Shard, self.id.to_string()))
     }
 
-    fn min_feature_level(&self) -> u32 {
-        2
-    }
-
     /// A cordoned peer gets no shard back, so moving its shards away drains it.
     fn also_counts_as(&self, mesh: &MeshState) -> Vec<&'static str> {
         let owner = mesh.shard(&self.id).and_then(|shard| mesh.peer(shard.owner.as_ref()?));
@@ -116,10 +112,6 @@ impl Handler for BeginMoves {
             .unwrap_or_default()
     }
 
-    fn min_feature_level(&self) -> u32 {
-        2
-    }
-
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
         if self.moves.len() > MOVES_BATCH_MAX {
             let why = format!("{} moves are over the limit of {MOVES_BATCH_MAX}", self.moves.len());
@@ -160,10 +152,6 @@ impl Handler for EndMoveStep {
 
     fn target(&self) -> Option<(Kind, String)> {
         Some((Kind::Shard, self.id.to_string()))
-    }
-
-    fn min_feature_level(&self) -> u32 {
-        2
     }
 
     fn rules(&self) -> &'static [&'static Rule] {

@@ -19,10 +19,6 @@ impl Handler for PlaceCopies {
         None
     }
 
-    fn min_feature_level(&self) -> u32 {
-        2
-    }
-
     fn validate(&self, view: &View<'_>) -> Result<Effects, Rejection> {
         if self.copies.len() > COPIES_BATCH_MAX {
             let why = format!("{} shards are over the limit of {COPIES_BATCH_MAX}", self.copies.len());

@@ -136,7 +136,7 @@ macro_rules! settings {
 }
 
 settings! {
-    level 1 {
+    level 2 {
         peers_max: "limits.peers", Count, 10_000 in 1..=1_000_000,
             "The most peers.";
         clusters_max: "limits.clusters", Count, 64 in 1..=1_000,
@@ -161,8 +161,6 @@ settings! {
             "How far a node's clock may be from the cluster's before it raises CLOCK and does not lead.";
         learner_lag_max: "policy.learner_lag", Count, 1_000 in 0..=1_000_000,
             "The most log entries that a learner may be behind to be made a voter.";
-    }
-    level 2 {
         approvals_pending_max: "limits.approvals_pending", Count, 1_000 in 1..=10_000,
             "The most requests that wait for approval at once.";
         approvals_max: "limits.approvals", Count, 2_000 in 1..=100_000,
