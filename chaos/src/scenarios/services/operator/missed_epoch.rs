@@ -1,6 +1,6 @@
 //! Two emergency failovers, of which the second promotes a region that has missed the first.
 //!
-//! East lowers a lease from 40 s to 3 s while it cannot reach west. West takes over, and grants the 40 s that it knows.
+//! East lowers a lease from 40 s to 3 s while no region can reach west. West takes over, and grants the 40 s that it knows.
 //! West is lost too, and an owner with such a lease is cut off. A region that knows only of 3 s is then promoted.
 //!
 //! The seed chooses the lease, which is `presence.lease` or a namespace's, and the last region, which is east or south.
@@ -96,6 +96,7 @@ fn play(world: &mut World, scope: LeaseScope, last: Region) -> Result {
 
     // A lowered lease counts for two more minutes. The last write shows that they have passed.
     world.cut_link(East, West);
+    world.cut_link(South, West);
     set_lease(world, scope, "shorter-lease", SHORT_LEASE)?;
     world.advance(Duration::from_millis(Terms::default().lookback_ms()) + SHORT_LEASE)?;
     set(world, "limits.peers", "100")?;
