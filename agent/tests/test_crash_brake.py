@@ -28,6 +28,7 @@ def is_braked(service: Service) -> bool:
     return any(one.name == "CRASH_LOOP" and service.name in one.detail for one in findings)
 
 
+@pytest.mark.long
 def test_request_that_crashes_each_owner_after_six_seconds_ends_three_of_six_agents(service: Service) -> None:
     agents = start_agents(service, 6)
     proxy = service.proxy("--key", "path:2", "--hold", "1s")
@@ -53,6 +54,7 @@ def test_request_that_crashes_each_owner_after_six_seconds_ends_three_of_six_age
 
 
 @pytest.mark.parametrize("count", [2, 3])
+@pytest.mark.long
 def test_rolling_kills_at_the_same_pace_make_no_key_wait(service: Service, count: int) -> None:
     agents = start_agents(service, count)
     for number in range(4):

@@ -60,6 +60,7 @@ STEPS: dict[str, Callable[[str], bool]] = {
 
 
 @pytest.mark.parametrize("step", STEPS)
+@pytest.mark.long
 def test_machine_is_lost_after_a_step(sites: Sites, step: str) -> None:
     agent = sites.start_owner("a", "--idle", "200ms")
     write(agent, "one")
@@ -77,6 +78,7 @@ def test_machine_is_lost_after_a_step(sites: Sites, step: str) -> None:
 
 
 @pytest.mark.parametrize("step", ["reserved", "marked", "synced"])
+@pytest.mark.long
 def test_frozen_machine_takes_its_step_after_the_next_owner_has_written(sites: Sites, step: str) -> None:
     frozen = sites.start_owner("a", "--idle", "200ms", "--lease", "3s")
     successor = sites.start("b")
@@ -144,6 +146,7 @@ def read_until(stream: socket.socket, text: bytes) -> None:
         ("507 StorageFull", b"StorageFull"),
     ],
 )
+@pytest.mark.long
 def test_failing_store_fails_requests_with_the_cause_until_it_returns(sites: Sites, fault: str, cause: bytes) -> None:
     agent = sites.start_owner("a", "--idle", "1s")
     write(agent, "asleep", key="other")
@@ -177,6 +180,7 @@ def status(sites: Sites) -> str:
     return str(sites.service.admin.get_status().findings)
 
 
+@pytest.mark.long
 def test_agent_starts_while_its_store_is_away(sites: Sites) -> None:
     with socket.socket() as closed:
         closed.bind(("127.0.0.1", 0))
@@ -185,6 +189,7 @@ def test_agent_starts_while_its_store_is_away(sites: Sites) -> None:
     assert (refused.status, b"Connection refused" in refused.body) == (503, True), refused.body
 
 
+@pytest.mark.long
 def test_slow_syncs_show_in_the_status(sites: Sites) -> None:
     agent = sites.start_owner("a")
     trap = sites.fronts["a"].trap(is_upload)
@@ -211,6 +216,7 @@ def test_failed_last_sync_keeps_the_folder_and_is_reported(sites: Sites) -> None
     assert sites.stored_notes() == ["one"]
 
 
+@pytest.mark.long
 def test_writes_are_stored_while_litestream_keeps_dying(local_sites: Sites) -> None:
     agent = local_sites.start_owner("a")
     written = []
@@ -224,6 +230,7 @@ def test_writes_are_stored_while_litestream_keeps_dying(local_sites: Sites) -> N
 
 
 @needs("mounts")
+@pytest.mark.long
 def test_full_disk_acknowledges_nothing_that_is_not_stored(local_sites: Sites) -> None:
     disk = local_sites.disk("a")
     disk.mkdir()
@@ -261,6 +268,7 @@ def change_a_byte(path: Path) -> None:
         ("ready", 0, cut_in_half),
     ],
 )
+@pytest.mark.long
 def test_damaged_copy_fails_only_its_key_until_a_put(
     local_sites: Sites, pattern: str, index: int, damage: Callable[[Path], object]
 ) -> None:

@@ -58,6 +58,7 @@ def test_database_follows_its_key_through_a_move_a_stop_and_a_lost_machine(
 
 
 @pytest.mark.parametrize("habit", ["", "reopen"])
+@pytest.mark.long
 def test_busy_key_shares_uploads_and_keeps_its_wal_and_its_copies_small(local_sites: Sites, habit: str) -> None:
     agent = local_sites.start_owner("a", habit=habit)
     texts = [str(number) for number in range(1_500)]
@@ -74,6 +75,7 @@ def test_busy_key_shares_uploads_and_keeps_its_wal_and_its_copies_small(local_si
     assert len(list(local_sites.store_folder.rglob("*.ltx"))) < 200
 
 
+@pytest.mark.long
 def test_read_without_a_pending_write_calls_neither_litestream_nor_the_store(sites: Sites) -> None:
     agent = sites.start_owner("a")
     write(agent, "one")
@@ -83,6 +85,7 @@ def test_read_without_a_pending_write_calls_neither_litestream_nor_the_store(sit
     assert agent.metric("sync_duration_seconds_count") == syncs
 
 
+@pytest.mark.long
 def test_commit_without_a_response_is_stored_too(local_sites: Sites) -> None:
     agent = local_sites.start_owner("a")
     with closing(sqlite3.connect(Path(process_of(agent)["folder"]) / "data.db", isolation_level=None)) as database:
@@ -90,6 +93,7 @@ def test_commit_without_a_response_is_stored_too(local_sites: Sites) -> None:
     wait_for(lambda: local_sites.stored_notes() == ["background"])
 
 
+@pytest.mark.long
 def test_writer_that_never_waits_for_a_sync_spoils_no_copy(local_sites: Sites) -> None:
     """Litestream misses commits of such a writer, if it makes checkpoints or loses its read lock."""
     agent = local_sites.start_owner("a")
@@ -112,6 +116,7 @@ def test_writer_that_never_waits_for_a_sync_spoils_no_copy(local_sites: Sites) -
     assert len(local_sites.stored_notes()) == 8_001
 
 
+@pytest.mark.long
 def test_database_without_wal_mode_works_and_is_named(local_sites: Sites) -> None:
     agent = local_sites.start_owner("a", "--idle", "200ms", habit="rollback")
     for count in (1, 2):
@@ -121,6 +126,7 @@ def test_database_without_wal_mode_works_and_is_named(local_sites: Sites) -> Non
     assert "switching the database to WAL mode" in agent.log.read_text()
 
 
+@pytest.mark.long
 def test_wrong_name_of_the_only_database_gets_no_write_acknowledged(local_sites: Sites) -> None:
     agent = local_sites.start_owner("a", "--hold", "2s", habit="late")
     process_of(agent)
@@ -130,6 +136,7 @@ def test_wrong_name_of_the_only_database_gets_no_write_acknowledged(local_sites:
     assert b"which --sqlite does not name" in refused.body
 
 
+@pytest.mark.long
 def test_databases_may_appear_late_and_other_files_are_named(local_sites: Sites) -> None:
     agent = local_sites.start_owner("a", "--sqlite", "more/logs.db", "--idle", "1s", habit="late")
     process_of(agent, "unused")
@@ -151,6 +158,7 @@ def test_databases_may_appear_late_and_other_files_are_named(local_sites: Sites)
     assert b"choose one with --sqlite" in local_sites.run("get", "k", "-").stderr
 
 
+@pytest.mark.long
 def test_deleted_folder_does_not_empty_the_store(local_sites: Sites) -> None:
     agent = local_sites.start_owner("a", habit="reopen")
     write(agent, "one")
@@ -172,6 +180,7 @@ def test_service_gets_no_credential(sites: Sites) -> None:
     assert CREDENTIALS["AWS_SECRET_ACCESS_KEY"] not in arguments + files + agent.log.read_text()
 
 
+@pytest.mark.long
 def test_credentials_come_from_a_profile_too(sites: Sites) -> None:
     path = sites.service.folder / "credentials"
     lines = [f"{name.lower()} = {value}" for name, value in CREDENTIALS.items()]
@@ -182,6 +191,7 @@ def test_credentials_come_from_a_profile_too(sites: Sites) -> None:
     assert sites.stored_notes() == ["one"]
 
 
+@pytest.mark.long
 def test_store_behind_tls_is_trusted_by_its_authority(sites: Sites) -> None:
     folder = sites.service.mesh.data_dir
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
@@ -210,6 +220,7 @@ def test_agent_names_a_missing_or_old_litestream(local_sites: Sites, version: st
     assert "install Litestream 0.5.10 or later" in agent.log.read_text()
 
 
+@pytest.mark.long
 def test_second_namespace_is_refused_until_the_store_is_released(local_sites: Sites, tmp_path: Path) -> None:
     first = local_sites.start_owner("a")
     write(first, "one")
@@ -226,6 +237,7 @@ def test_second_namespace_is_refused_until_the_store_is_released(local_sites: Si
         assert notes(others.start_owner("c")) == ["one"]
 
 
+@pytest.mark.long
 def test_store_that_has_lost_its_mount_starts_no_key_empty(local_sites: Sites) -> None:
     agent = local_sites.start_owner("a", "--idle", "200ms")
     write(agent, "one")
@@ -275,6 +287,7 @@ def test_operator_lists_gets_and_puts_while_the_service_runs(sites: Sites, tmp_p
     assert sites.run("get", "unknown", tmp_path / "unknown.db").returncode == 1
 
 
+@pytest.mark.long
 def test_put_points_out_a_new_key_and_an_unusual_name(local_sites: Sites, tmp_path: Path) -> None:
     imported = make_database(tmp_path / "old.db", "imported")
     agent = local_sites.start_owner("a")

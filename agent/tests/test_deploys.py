@@ -35,6 +35,7 @@ session.request({ ":method": "POST", ":path": "/Watch/k", "content-type": "appli
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
+@pytest.mark.long
 def test_uploads_forwarded_to_a_peer_that_has_let_go_reach_the_next_owner(service: Service, protocol: str) -> None:
     hooks = free_port()
     service.serve(("127.0.0.1", hooks), sys.executable, HERE / "plain_service.py", hooks, service.folder, "none")
@@ -55,6 +56,7 @@ def test_uploads_forwarded_to_a_peer_that_has_let_go_reach_the_next_owner(servic
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
+@pytest.mark.long
 def test_moves_and_a_stop_fail_none_of_a_steady_flow_of_uploads(service: Service, protocol: str) -> None:
     first, second = service.pair(command=command_for(service, protocol))
     proxy, done = service.proxy("--key", "path:2"), threading.Event()
@@ -111,6 +113,7 @@ def assert_served_for(seconds: float, service: Service, entry: Agent) -> None:
 
 
 @pytest.mark.parametrize("kind", ["file", "export", "upload"])
+@pytest.mark.long
 def test_slow_transfers_before_and_during_a_move_delay_other_requests_under_2_s(service: Service, kind: str) -> None:
     _, other = service.pair()
     finish_first = begin_transfer(service, other, "file", "first")
@@ -137,6 +140,7 @@ def freeze(service: Service, owner: Agent, heir: Agent) -> None:
     service.wait_for_owners(heir)
 
 
+@pytest.mark.long
 def test_forwarded_event_stream_websocket_and_request_end_if_their_owner_freezes(service: Service) -> None:
     owner, other = service.pair("--lease", "3s")
     events, websocket = begin_download(service, other.port, "/events/k"), open_websocket(service, other.port)
@@ -152,6 +156,7 @@ def test_forwarded_event_stream_websocket_and_request_end_if_their_owner_freezes
 
 
 @needs("typescript")
+@pytest.mark.long
 def test_forwarded_grpc_calls_become_unavailable_if_their_owner_freezes(service: Service) -> None:
     owner, other = service.pair("--lease", "3s", command=grpc_service(service))
     channel = open_channel(service, other.port)
@@ -165,6 +170,7 @@ def test_forwarded_grpc_calls_become_unavailable_if_their_owner_freezes(service:
 
 @needs("typescript")
 @pytest.mark.parametrize("protocol", PROTOCOLS)
+@pytest.mark.long
 def test_hop_passes_a_sidecar_that_routes_by_host_and_keeps_the_clients_host(service: Service, protocol: str) -> None:
     service.create(1)
     sidecar, command = free_port(), command_for(service, protocol)

@@ -4,6 +4,7 @@ import json
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
+import pytest
 from agents import Service, describe_token, is_running, request
 from devmesh import PATIENCE, wait_for
 from meshkit import v1
@@ -67,6 +68,7 @@ def test_resize_hook_replaces_stop_and_start_and_the_shards_file_follows(service
     wait_for(lambda: request(agent.admin, "/locate/echo/k").headers["mesh-range"] == f"{own}-{own}")
 
 
+@pytest.mark.long
 def test_resize_hook_that_hangs_ends_the_agent_and_another_peer_serves_the_key(service: Service) -> None:
     create(service)
     owner = service.start("a", *HOOKS, "--resize-hook", "--hook-timeout", "2s")
@@ -81,6 +83,7 @@ def test_resize_hook_that_hangs_ends_the_agent_and_another_peer_serves_the_key(s
     wait_for(lambda: request(other.port, "/echo/k").status == 200)
 
 
+@pytest.mark.long
 def test_slow_request_does_not_delay_a_split_and_keeps_the_new_shard_from_moving(service: Service) -> None:
     create(service)
     owner = service.start("a", "--drain", "300ms", "--cache", "restart")
@@ -102,6 +105,7 @@ def test_slow_request_does_not_delay_a_split_and_keeps_the_new_shard_from_moving
     assert request(other.port, "/echo/k").json()["headers"]["mesh-token"] == describe(child)["token"]
 
 
+@pytest.mark.long
 def test_split_replaces_the_process_of_a_shard_by_one_for_each_range(service: Service) -> None:
     create(service)
     script = 'trap "echo stop $MESH_RANGE >>$0; exit" TERM; echo start $MESH_RANGE >>$0; sleep 600 & wait'

@@ -9,6 +9,7 @@ from agents import Service, count, request
 from devmesh import DevMesh, wait_for
 
 
+@pytest.mark.long
 def test_long_lease_outlasts_a_restore_and_its_new_token_restarts_no_service(tmp_path: Path) -> None:
     with DevMesh(tmp_path) as mesh, ExitStack() as stack:
         mesh.cli("config", "set", "join.lease=3s", "presence.lease=25s", "--yes")
@@ -39,6 +40,7 @@ def test_long_lease_outlasts_a_restore_and_its_new_token_restarts_no_service(tmp
 
 
 @pytest.mark.parametrize("drain", ["1s", "20s"], ids=["stop-fails", "stop-hangs"])
+@pytest.mark.long
 def test_request_of_a_lost_history_ends_before_the_next_owner_serves(tmp_path: Path, drain: str) -> None:
     with DevMesh(tmp_path) as mesh, ThreadPoolExecutor() as threads, ExitStack() as stack:
         service = Service(mesh, tmp_path, stack)

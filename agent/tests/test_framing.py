@@ -149,16 +149,19 @@ def outcomes_of(pair: Pair, version: str, responses: dict[str, bytes]) -> Iterat
 
 
 @pytest.mark.parametrize("version", VERSIONS)
+@pytest.mark.long
 def test_response_with_a_clear_end_arrives_whole(pair: Pair, version: str) -> None:
     assert not {case: got for case, got in outcomes_of(pair, version, WHOLE) if got != (200, BODY)}
 
 
 @pytest.mark.parametrize("version", VERSIONS)
+@pytest.mark.long
 def test_response_with_invalid_framing_gets_502(pair: Pair, version: str) -> None:
     assert not {case: got for case, got in outcomes_of(pair, version, INVALID) if status_of(got) != 502}
 
 
 @pytest.mark.parametrize("version", VERSIONS)
+@pytest.mark.long
 def test_response_that_breaks_off_never_looks_complete(pair: Pair, version: str) -> None:
     # In HTTP/2, a gRPC response fails by its trailers.
     torn = {case: response for case, response in TORN.items() if version != "2" or "gRPC" not in case}
@@ -168,6 +171,7 @@ def test_response_that_breaks_off_never_looks_complete(pair: Pair, version: str)
 
 @pytest.mark.parametrize("version", VERSIONS)
 @pytest.mark.parametrize(("method", "status"), [("HEAD", 200), ("GET", 204), ("GET", 304)])
+@pytest.mark.long
 def test_response_without_a_body_leaves_no_bytes_for_the_next(
     pair: Pair, version: str, method: str, status: int
 ) -> None:
@@ -227,6 +231,7 @@ def test_request_with_an_invalid_chunk_fails_and_never_arrives_whole(pair: Pair)
 
 
 @needs("typescript")
+@pytest.mark.long
 def test_http2_request_arrives_only_if_its_body_has_its_length(pair: Pair) -> None:
     for stated, agent in product([9, 12, 13], pair.agents):
         pair.script(ok(length(0)))

@@ -14,6 +14,7 @@ KEY = (("customer", "17"),)
 
 
 @pytest.mark.parametrize("entry", [0, 1])
+@pytest.mark.long
 def test_calls_streams_and_trailers_pass_and_a_stream_ends_with_its_shard(service: Service, entry: int) -> None:
     agents = service.pair("--key", "header:customer", "--health", "grpc", command=COMMAND)
     with grpc.insecure_channel(f"{HOST}:{agents[entry].port}") as channel:
@@ -57,6 +58,7 @@ def test_move_waits_for_a_call_that_works_after_its_first_message(service: Servi
         assert client == "cancelled" or list(replies) == [b"saved"]
 
 
+@pytest.mark.long
 def test_hundreds_of_forwarded_streams_share_a_connection(service: Service) -> None:
     _, other = service.pair("--key", "header:customer", command=COMMAND)
     with grpc.insecure_channel(f"{HOST}:{other.port}", [("grpc.enable_retries", 0)]) as channel:

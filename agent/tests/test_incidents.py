@@ -64,6 +64,7 @@ def follower_api(service: Service) -> str:
     return next(str(node["api"]) for node in now["nodes"] if node["id"] != now["leader"]["id"])
 
 
+@pytest.mark.long
 def test_restart_with_an_expired_token_is_reported_although_a_follower_refuses_it(tmp_path: Path) -> None:
     with own_mesh(tmp_path, nodes=3) as service:
         key = service.mesh.data_dir / "jwt.key"
@@ -89,6 +90,7 @@ def test_restart_with_an_expired_token_is_reported_although_a_follower_refuses_i
         wait_for(lambda: status(service)["health"] == "healthy")
 
 
+@pytest.mark.long
 def test_forged_token_changes_nothing_and_a_revoked_one_cannot_fill_the_history(tmp_path: Path) -> None:
     with own_mesh(tmp_path) as service:
         stop_cleanly(service, serve(service))
@@ -116,6 +118,7 @@ def test_forged_token_changes_nothing_and_a_revoked_one_cannot_fill_the_history(
         assert 1 <= audited().count("credential_expired") <= 4
 
 
+@pytest.mark.long
 def test_join_over_a_limit_is_a_warning_once_it_lasts(tmp_path: Path) -> None:
     with own_mesh(tmp_path) as service:
         service.mesh.cli("config", "set", "join.peers_max=1", "join.surge=0%", "--yes")
@@ -134,6 +137,7 @@ def test_join_over_a_limit_is_a_warning_once_it_lasts(tmp_path: Path) -> None:
         assert request(first.port, "/echo/k").status == 200
 
 
+@pytest.mark.long
 def test_lost_quorum_says_when_services_stop_and_why_still_answers(tmp_path: Path) -> None:
     with own_mesh(tmp_path, nodes=3) as service:
         agent = service.start("a", "--hold", "50ms")
@@ -158,6 +162,7 @@ def test_lost_quorum_says_when_services_stop_and_why_still_answers(tmp_path: Pat
         assert "are not served after" in text
 
 
+@pytest.mark.long
 def test_namespace_that_awaits_its_first_deploy_is_a_notice(tmp_path: Path) -> None:
     with own_mesh(tmp_path) as service:
         until = time.monotonic() + 50
@@ -206,6 +211,7 @@ def test_crash_loop_names_the_service_the_peer_and_the_exit_code(tmp_path: Path)
     ],
     ids=["exits", "never gets ready", "contradicts the namespace"],
 )
+@pytest.mark.long
 def test_broken_deploy_after_a_clean_stop_names_its_cause(
     tmp_path: Path, flags: list[str], command: list[str] | None, cause: str
 ) -> None:
@@ -221,6 +227,7 @@ def test_broken_deploy_after_a_clean_stop_names_its_cause(
         wait_for(lambda: status(service)["health"] == "healthy")
 
 
+@pytest.mark.long
 def test_start_that_an_orchestrator_abandons_is_a_failed_start(tmp_path: Path) -> None:
     with own_mesh(tmp_path) as service:
         stop_cleanly(service, serve(service))

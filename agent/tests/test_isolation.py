@@ -7,6 +7,7 @@ from contextlib import contextmanager, suppress
 from typing import Any
 
 import grpc
+import pytest
 from agents import Agent, Service, needs, request
 from calls import (
     WAIT_S,
@@ -52,6 +53,7 @@ def open_watches(channels: list[Any]) -> list[Any]:
 
 
 @needs("typescript")
+@pytest.mark.long
 def test_210_forwarded_watches_and_their_cancellation_harm_no_other_call(service: Service) -> None:
     _, other = service.pair(command=grpc_service(service))
     bystander = open_channel(service, other.port)
@@ -71,6 +73,7 @@ def test_210_forwarded_watches_and_their_cancellation_harm_no_other_call(service
 
 
 @needs("typescript")
+@pytest.mark.long
 def test_service_with_4_streams_per_connection_gets_a_burst_of_watches_and_further_calls(service: Service) -> None:
     agents = service.pair(command=grpc_service(service, "4"))
     channels = [open_channel(service, agent.port) for agent in agents]
@@ -81,6 +84,7 @@ def test_service_with_4_streams_per_connection_gets_a_burst_of_watches_and_furth
 
 
 @needs("typescript")
+@pytest.mark.long
 def test_paused_grpc_downloads_delay_no_other_call_and_can_resume(service: Service) -> None:
     owner, other = service.pair(command=grpc_service(service))
 
@@ -98,6 +102,7 @@ def test_paused_grpc_downloads_delay_no_other_call_and_can_resume(service: Servi
 
 
 @needs("typescript")
+@pytest.mark.long
 def test_grpc_uploads_that_the_service_does_not_read_delay_no_other_call(service: Service) -> None:
     owner, other = service.pair(command=grpc_service(service))
     channel = open_channel(service, other.port)
@@ -118,6 +123,7 @@ def test_grpc_uploads_that_the_service_does_not_read_delay_no_other_call(service
     assert all(upload.is_active() for upload in uploads)
 
 
+@pytest.mark.long
 def test_paused_http_downloads_and_unread_uploads_delay_no_other_request(service: Service) -> None:
     owner, other = service.pair()
     with bounded_memory(owner, other):
@@ -159,6 +165,7 @@ def test_request_beyond_max_requests_is_refused_at_once_and_streams_do_not_count
 
 
 @needs("typescript")
+@pytest.mark.long
 def test_grpc_call_beyond_max_requests_is_unavailable_until_another_is_cancelled(service: Service) -> None:
     _, other = service.pair("--max-requests", "1", command=grpc_service(service))
     channel = open_channel(service, other.port)

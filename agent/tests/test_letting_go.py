@@ -23,6 +23,7 @@ def connect(service: Service, agent: Agent, method: str, path: str) -> HTTPConne
     ("method", "change", "client"),
     [("POST", "move", "stays"), ("POST", "stop", "leaves"), ("GET", "stop", "stays"), ("GET", "move", "leaves")],
 )
+@pytest.mark.long
 def test_handler_that_saves_after_its_first_line_loses_no_update(
     service: Service, method: str, change: str, client: str
 ) -> None:
@@ -40,6 +41,7 @@ def test_handler_that_saves_after_its_first_line_loses_no_update(
 
 
 @pytest.mark.parametrize("cache", ["none", "restart"])
+@pytest.mark.long
 def test_stopping_agent_serves_other_keys_while_a_request_outlasts_the_drain(service: Service, cache: str) -> None:
     owner, other = service.pair("--cache", cache, "--drain", "1s")
     response = connect(service, other, "POST", "/early/k").getresponse()
@@ -61,6 +63,7 @@ def test_last_agent_keeps_its_lease_for_a_running_request(service: Service) -> N
     assert (agent.stop(), response.read()) == (128 + signal.SIGTERM, b"loaded\nsaved\n")
 
 
+@pytest.mark.long
 def test_stopping_agent_finishes_a_call_that_it_only_forwards(service: Service) -> None:
     _, other = service.pair("--drain", "500ms")
     response = connect(service, other, "POST", "/early/k").getresponse()
@@ -68,6 +71,7 @@ def test_stopping_agent_finishes_a_call_that_it_only_forwards(service: Service) 
     assert response.read() == b"loaded\nsaved\n"
 
 
+@pytest.mark.long
 def test_endless_request_ends_with_sigterm_for_the_service_and_a_clean_exit(service: Service) -> None:
     owner, other = service.pair("--drain", "2s", "--stop-timeout", "2s", cache="exit")
     assert count(other) == 1
@@ -77,6 +81,7 @@ def test_endless_request_ends_with_sigterm_for_the_service_and_a_clean_exit(serv
 
 
 @pytest.mark.parametrize("flags", [("--drain", "1s"), ("--streams", "GET:/poll")])
+@pytest.mark.long
 def test_service_learns_that_a_long_polls_client_has_left(service: Service, flags: tuple[str, ...]) -> None:
     _, other = service.pair(*flags)
     poll = connect(service, other, "GET", "/poll/k")
@@ -99,6 +104,7 @@ def test_move_cuts_event_streams_and_named_requests(service: Service) -> None:
     service.wait_for_owners(other)
 
 
+@pytest.mark.long
 def test_client_that_reads_nothing_does_not_keep_a_stopping_agent(service: Service) -> None:
     owner, other = service.pair("--drain", "1s", "--stop-timeout", "1h")
     with socket.create_connection((HOST, owner.port), PATIENCE) as stalled:
@@ -109,6 +115,7 @@ def test_client_that_reads_nothing_does_not_keep_a_stopping_agent(service: Servi
 
 
 @pytest.mark.parametrize(("message", "flags"), [(b"task", ()), (b"slow", ("--streams", "GET:/socket"))])
+@pytest.mark.long
 def test_websocket_message_in_progress_is_saved_and_answered_before_the_move(
     service: Service, message: bytes, flags: tuple[str, ...]
 ) -> None:
@@ -124,6 +131,7 @@ def test_websocket_message_in_progress_is_saved_and_answered_before_the_move(
         assert (count(other), data.read()) == (2, b"\x81\x04" + message + b"\x88\x02\x03\xf4")
 
 
+@pytest.mark.long
 def test_handlers_that_call_another_key_do_not_block_a_move(service: Service) -> None:
     (owner, other), is_over = service.pair("--drain", "1h"), threading.Event()
 
@@ -142,6 +150,7 @@ def test_handlers_that_call_another_key_do_not_block_a_move(service: Service) ->
     assert not any(client.exception() for client in clients)
 
 
+@pytest.mark.long
 def test_stream_of_nested_calls_does_not_keep_a_shard(service: Service) -> None:
     (owner, other), is_over = service.pair(), threading.Event()
 
@@ -161,6 +170,7 @@ def test_stream_of_nested_calls_does_not_keep_a_shard(service: Service) -> None:
     assert not any(client.exception() for client in clients)
 
 
+@pytest.mark.long
 def test_settle_waits_for_a_delayed_save(service: Service) -> None:
     _, other = service.pair("--settle", "5s", "--hold", "2s")
     request(other.port, "/later/k", b"").json()
@@ -169,6 +179,7 @@ def test_settle_waits_for_a_delayed_save(service: Service) -> None:
     assert count(other) == 2
 
 
+@pytest.mark.long
 def test_busy_key_takes_its_new_token_without_an_overlap(service: Service) -> None:
     service.mesh.cli("namespaces", "create", service.name, "--service", service.name, "--rebalance", "off", "--wait")
     agent, is_over = service.start("a", "--cache", "token"), threading.Event()

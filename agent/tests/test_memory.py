@@ -20,6 +20,7 @@ MODES = {
 
 
 @pytest.mark.parametrize("mode", MODES)
+@pytest.mark.long
 def test_rolling_restart_under_load_fails_no_request_and_loses_no_update(service: Service, mode: str) -> None:
     (flags, cache), is_over = MODES[mode], threading.Event()
     service.create(12)
@@ -89,6 +90,7 @@ def test_hooks_and_the_shards_file_follow_a_move(service: Service) -> None:
     ]
 
 
+@pytest.mark.long
 def test_hook_that_hangs_is_named_and_its_shard_is_served_once_it_responds(service: Service) -> None:
     service.create(1)
     (service.folder / "hang-start").touch()

@@ -82,6 +82,7 @@ def assert_is_refused(agent: Agent) -> None:
 
 
 @pytest.mark.parametrize("script", [f"exec sh worker {SWITCH} sleep 600", f"sh worker {SWITCH} sleep 600; :"])
+@pytest.mark.long
 def test_singleton_of_another_user_is_ended_and_refused(service: Service, script: str) -> None:
     service.create(1)
     service.prefix = WITHOUT_KILL
@@ -92,6 +93,7 @@ def test_singleton_of_another_user_is_ended_and_refused(service: Service, script
 
 
 @pytest.mark.parametrize("has_setuid", [True, False])
+@pytest.mark.long
 def test_singleton_of_another_user_ends_with_its_lease_before_the_refusal(service: Service, has_setuid: bool) -> None:
     service.create(1)
     service.prefix = WITHOUT_KILL if has_setuid else ["setpriv", "--bounding-set=-kill,-setuid"]
@@ -106,6 +108,7 @@ def test_singleton_of_another_user_ends_with_its_lease_before_the_refusal(servic
 
 
 @pytest.mark.parametrize("can_be_killed", [True, False])
+@pytest.mark.long
 def test_service_with_a_worker_of_another_user_is_refused_before_it_joins(
     service: Service, can_be_killed: bool
 ) -> None:
@@ -120,6 +123,7 @@ def test_service_with_a_worker_of_another_user_is_refused_before_it_joins(
     assert is_running(pid) != can_be_killed
 
 
+@pytest.mark.long
 def test_service_that_starts_a_worker_of_another_user_later_is_refused(service: Service) -> None:
     service.create(1)
     service.prefix = WITHOUT_KILL
@@ -131,6 +135,7 @@ def test_service_that_starts_a_worker_of_another_user_later_is_refused(service: 
     assert not is_running(pid)
 
 
+@pytest.mark.long
 def test_singleton_that_cannot_be_ended_keeps_its_shard_until_it_exits(service: Service) -> None:
     service.create(1)
     service.prefix = UNPRIVILEGED
@@ -156,6 +161,7 @@ def test_short_helper_of_another_user_needs_no_cap_kill(service: Service) -> Non
     assert agent.stop() == 0
 
 
+@pytest.mark.long
 def test_helper_of_another_user_may_take_its_time_before_the_service_is_healthy(service: Service) -> None:
     service.create(1)
     service.prefix = WITHOUT_KILL

@@ -87,6 +87,7 @@ def test_first_request_starts_one_process_for_its_key(service: Service) -> None:
     assert ownership(service) == shards
 
 
+@pytest.mark.long
 def test_any_key_becomes_a_safe_name(service: Service) -> None:
     agent = start_owner(service, "--key", "query:id")
     for spelling, name in [
@@ -116,6 +117,7 @@ def test_idle_process_saves_and_the_next_has_a_higher_fence(service: Service) ->
     assert service.lines("overlaps") == []
 
 
+@pytest.mark.long
 def test_process_that_exits_cleanly_by_itself_is_asleep_and_has_not_failed(service: Service) -> None:
     agent = start_owner(service)
     pid = request(agent.port, "/slow/k").json()["pid"]
@@ -124,6 +126,7 @@ def test_process_that_exits_cleanly_by_itself_is_asleep_and_has_not_failed(servi
     assert (pid_of(agent, "k") != pid, agent.metric("key_failures_total")) == (True, 0)
 
 
+@pytest.mark.long
 def test_open_stream_keeps_its_key_awake(service: Service) -> None:
     agent = start_owner(service, "--idle", "300ms")
     with closing(HTTPConnection(HOST, agent.port, timeout=PATIENCE)) as connection:
@@ -136,6 +139,7 @@ def test_open_stream_keeps_its_key_awake(service: Service) -> None:
     wait_for(lambda: not states(agent))
 
 
+@pytest.mark.long
 def test_new_key_replaces_the_longest_idle_one_and_never_a_busy_one(service: Service) -> None:
     agent = start_owner(service, "--max-keys", "2")
     assert [count(agent, key) for key in "abac"] == [1, 1, 2, 1]
@@ -151,6 +155,7 @@ def test_new_key_replaces_the_longest_idle_one_and_never_a_busy_one(service: Ser
     assert count(agent, "b") == 2
 
 
+@pytest.mark.long
 def test_flood_of_absent_keys_gets_404_and_leaves_most_idle_keys_awake(service: Service) -> None:
     cores = os.cpu_count() or 1
     keys = [f"k{number}" for number in range(cores + 10)]
@@ -164,6 +169,7 @@ def test_flood_of_absent_keys_gets_404_and_leaves_most_idle_keys_awake(service: 
     assert agent.metric("key_failures_total") == 0
 
 
+@pytest.mark.long
 def test_failing_key_is_backed_off_alone_and_shows_in_the_status(service: Service) -> None:
     owner, other = start_pair(service)
     neighbour, shards = pid_of(owner, "neighbour"), ownership(service)
@@ -187,6 +193,7 @@ def test_failing_key_is_backed_off_alone_and_shows_in_the_status(service: Servic
     assert (pid_of(other, "neighbour"), ownership(service)) == (neighbour, shards)
 
 
+@pytest.mark.long
 def test_process_that_hangs_at_rest_is_replaced_after_its_next_request(service: Service) -> None:
     agent = start_owner(service, "--health-timeout", "3s")
     frozen = pid_of(agent, "k")
@@ -220,6 +227,7 @@ def test_move_stops_all_keys_of_the_shard_and_waits_for_no_start(service: Servic
     assert (states(owner), service.lines("overlaps")) == ({}, [])
 
 
+@pytest.mark.long
 def test_slow_save_of_one_key_fails_no_request_of_its_shard(service: Service) -> None:
     owner, other = start_pair(service, "--hold", "6s", "--drain", "60s")
     assert [count(other, key) for key in ("slow", "quick")] == [1, 1]
@@ -247,6 +255,7 @@ def test_stop_of_the_agent_saves_every_key_and_tells_of_a_failed_save(service: S
 
 
 @pytest.mark.parametrize("sent", [signal.SIGKILL, signal.SIGSTOP])
+@pytest.mark.long
 def test_processes_end_before_their_successors_if_the_agent_is_killed_or_frozen(service: Service, sent: int) -> None:
     owner, other = start_pair(service, "--lease", "5s")
     pids = [pid_of(other, key) for key in "abc"]
@@ -257,6 +266,7 @@ def test_processes_end_before_their_successors_if_the_agent_is_killed_or_frozen(
     assert (service.lines("overlaps"), any(map(is_running, pids))) == ([], False)
 
 
+@pytest.mark.long
 def test_split_restarts_nothing_and_the_next_move_stops_the_process(service: Service) -> None:
     service.mesh.cli("namespaces", "create", service.name, "--service", service.name, "--wait")
     owner = start(service, "a")
@@ -277,6 +287,7 @@ def test_split_restarts_nothing_and_the_next_move_stops_the_process(service: Ser
     assert request(other.port, "/echo/k").json()["headers"]["mesh-fence"] > before["headers"]["mesh-fence"]
 
 
+@pytest.mark.long
 def test_killed_spawner_is_replaced_and_ends_no_process(service: Service) -> None:
     agent = start_owner(service)
     first = pid_of(agent, "a")
@@ -286,6 +297,7 @@ def test_killed_spawner_is_replaced_and_ends_no_process(service: Service) -> Non
     assert pid_of(agent, "b") != pid_of(agent, "a") == first
 
 
+@pytest.mark.long
 def test_singleton_needs_no_key_and_can_sleep(service: Service) -> None:
     owner, other = start_pair(service, "--key", "none", "--idle", "1s")
     assert [count(other, "k"), count(owner, "k")] == [1, 2]
@@ -305,6 +317,7 @@ def test_singleton_needs_no_key_and_can_sleep(service: Service) -> None:
         ("--idle 1s -- server {port}", "--per-key"),
     ],
 )
+@pytest.mark.long
 def test_contradiction_is_refused(service: Service, arguments: str, cause: str) -> None:
     service.create(2)
     flags = ["--service", service.name, "--listen", f"{HOST}:{free_port()}", "--key", "path:2"]

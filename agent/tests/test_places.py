@@ -30,6 +30,7 @@ def get_as(agent: Agent, host: str) -> dict[str, str]:
         return dict(json.load(connection.getresponse())["headers"])
 
 
+@pytest.mark.long
 def test_all_spellings_of_a_host_have_one_owner(service: Service) -> None:
     agents = start_two(service, "host:1")
     for tenant in ("acme", "globex", "initech"):
@@ -49,6 +50,7 @@ def test_patterns_give_several_paths_one_key(service: Service) -> None:
     assert request(agents[0].port, "/echo/REPOS/ann/notes").status == 400
 
 
+@pytest.mark.long
 def test_key_in_a_body_is_found_on_each_hop_and_the_service_gets_the_whole_body(service: Service) -> None:
     agents = start_two(service, "query:id", "json:/order/id")
     entrances = [*agents, service.proxy()]
@@ -71,6 +73,7 @@ def test_key_in_a_body_is_found_on_each_hop_and_the_service_gets_the_whole_body(
 
 
 @pytest.mark.parametrize("shards", [1, 2])
+@pytest.mark.long
 def test_only_a_namespace_of_one_shard_needs_no_key(service: Service, shards: int) -> None:
     service.create(shards)
     agent = service.launch("a", "--key", "none")
@@ -107,6 +110,7 @@ def test_minted_cookie_leads_back_to_the_shard_of_the_first_request(service: Ser
     assert len(keys) == 15
 
 
+@pytest.mark.long
 def test_agent_without_shards_leaves_minting_to_an_owner(service: Service) -> None:
     owner, other = service.pair("--no-key", "mint")
     created = request(other.port, "/echo/", b"a new room")
@@ -114,6 +118,7 @@ def test_agent_without_shards_leaves_minting_to_an_owner(service: Service) -> No
     assert request(owner.port, f"/echo/{minted_key(created)}").json()["pid"] == created.json()["pid"]
 
 
+@pytest.mark.long
 def test_endless_response_to_a_post_lets_its_shard_move_if_a_header_names_it(service: Service) -> None:
     owner, other = service.pair("--streams", "POST:/events Mcp-Method=subscriptions/listen")
     with closing(HTTPConnection(HOST, other.port, timeout=PATIENCE)) as connection:
@@ -129,6 +134,7 @@ def test_endless_response_to_a_post_lets_its_shard_move_if_a_header_names_it(ser
             assert (other.metric("open_streams"), other.metric("running_requests")) == (0, 1)
 
 
+@pytest.mark.long
 def test_stream_without_a_key_does_not_delay_a_stop(service: Service) -> None:
     service.create(1)
     agent = service.start("a", "--no-key", "local", "--streams", "POST:/events", "--stop-timeout", "10m")

@@ -36,6 +36,7 @@ def in_shell(service: Service, prelude: str) -> list[str]:
         (["sleep", "600"], "it is not healthy after 1s: cannot connect"),
     ],
 )
+@pytest.mark.long
 def test_command_that_does_not_start_is_named(service: Service, command: list[str], cause: str) -> None:
     service.create(1)
     timeout = "1s" if "sleep" in command else "60s"
@@ -54,6 +55,7 @@ def test_wrong_set_up_is_named_before_the_command_runs(service: Service) -> None
     assert_fails(agent, "--cache is missing")
 
 
+@pytest.mark.long
 def test_request_that_crashes_the_service_is_not_repeated_and_the_keys_move(service: Service) -> None:
     owner, other = service.pair(command=in_shell(service, f'setsid sleep 600 & echo $! >>"{service.folder}/left"'))
     assert request(other.port, "/crash/k").status == 502
@@ -65,6 +67,7 @@ def test_request_that_crashes_the_service_is_not_repeated_and_the_keys_move(serv
     assert "its process has exited" in service.mesh.cli("audit", "list", "--target", f"peer/{owner.name}", "-o", "json")
 
 
+@pytest.mark.long
 def test_request_that_crashes_each_owner_ends_two_of_eight_agents(service: Service) -> None:
     service.create(32)
     agents = [service.launch(name) for name in "abcdefgh"]
@@ -96,6 +99,7 @@ def test_killed_agent_takes_its_service_with_it(service: Service) -> None:
     assert not is_running(pid)
 
 
+@pytest.mark.long
 def test_unhealthy_service_hands_over_and_is_killed(service: Service) -> None:
     owner, other = service.pair("--health", "http:/health")
     pid = request(owner.port, "/echo/k").json()["pid"]
@@ -148,6 +152,7 @@ def test_each_shard_has_one_process_which_is_restarted_if_it_exits(service: Serv
 
 
 @pytest.mark.parametrize("script", ["exit 3", "sleep 0.5; exit 3"])
+@pytest.mark.long
 def test_shard_whose_process_keeps_exiting_is_named_and_moves(service: Service, script: str) -> None:
     service.create(1)
     per_shard(service, "a", command=("sh", "-c", script))
@@ -156,6 +161,7 @@ def test_shard_whose_process_keeps_exiting_is_named_and_moves(service: Service, 
     assert workers(service, 1)[0][2] == service.token(2)
 
 
+@pytest.mark.long
 def test_consumer_sample_handles_each_job_once(service: Service) -> None:
     queue = service.folder / "queue"
     jobs = [queue / str(number % 2) / f"{number}.job" for number in range(10)]
@@ -174,6 +180,7 @@ def routed(service: Service, name: str) -> Agent:
     return replace(agent, port=port)
 
 
+@pytest.mark.long
 def test_routed_process_of_each_shard_saves_before_its_shard_moves(service: Service) -> None:
     service.create(4)
     first, keys = routed(service, "a"), [f"k{number}" for number in range(20)]
@@ -188,6 +195,7 @@ def test_routed_process_of_each_shard_saves_before_its_shard_moves(service: Serv
     request(second.port, "/echo/k0").json()
 
 
+@pytest.mark.long
 def test_shard_with_a_request_starts_before_the_others(service: Service) -> None:
     service.create(64)
     keys = (v1.LocateShardRequest(namespace=service.name, key=f"k{number}") for number in range(10_000))
@@ -209,6 +217,7 @@ def test_placeholders_that_cannot_work_are_refused(service: Service) -> None:
     assert_fails(service.spawn("b", 0, *start, *routing, "--", "true"), "has no {port}")
 
 
+@pytest.mark.long
 def test_agents_of_one_service_get_only_the_shards_of_their_namespaces(service: Service) -> None:
     second = f"{service.name}-web"
     service.create(4)
@@ -219,6 +228,7 @@ def test_agents_of_one_service_get_only_the_shards_of_their_namespaces(service: 
     assert sorted(worker[0] for worker in workers(service, 4)) == ["0", "1", "2", "3"]
 
 
+@pytest.mark.long
 def test_successor_without_a_given_name_gets_the_shards_that_wait_for_it(service: Service) -> None:
     service.create(1)
     service.prefix = ["env", "-u", "MESH_PEER_NAME"]
@@ -232,6 +242,7 @@ def test_successor_without_a_given_name_gets_the_shards_that_wait_for_it(service
     assert service.shards()[0].owner == name
 
 
+@pytest.mark.long
 def test_frozen_service_loses_its_shards_under_the_default_check(service: Service) -> None:
     owner, other = service.pair("--health-timeout", "3s")
     pid = request(owner.port, "/echo/k").json()["pid"]
@@ -241,6 +252,7 @@ def test_frozen_service_loses_its_shards_under_the_default_check(service: Servic
     request(other.port, "/echo/k").json()
 
 
+@pytest.mark.long
 def test_service_that_listens_but_never_answers_is_killed(service: Service) -> None:
     service.create(1)
     program = "import signal, socket; server = socket.create_server(('127.0.0.1', {port})); signal.pause()"
@@ -250,6 +262,7 @@ def test_service_that_listens_but_never_answers_is_killed(service: Service) -> N
     assert "it has answered no check and no request" in agent.log.read_text()
 
 
+@pytest.mark.long
 def test_frozen_service_is_reported_until_it_continues(service: Service) -> None:
     service.create(1)
     agent = service.start("a")
@@ -262,6 +275,7 @@ def test_frozen_service_is_reported_until_it_continues(service: Service) -> None
     assert request(agent.port, "/echo/k").json()["pid"] == pid
 
 
+@pytest.mark.long
 def test_service_that_completes_requests_lives_although_its_checks_wait(service: Service) -> None:
     service.create(1)
     (service.folder / "gate").touch()
@@ -273,6 +287,7 @@ def test_service_that_completes_requests_lives_although_its_checks_wait(service:
     assert agent.is_ready()
 
 
+@pytest.mark.long
 def test_agent_whose_output_is_a_full_pipe_serves_and_stops(service: Service) -> None:
     service.create(1)
     os.mkfifo(service.folder / "a.log")

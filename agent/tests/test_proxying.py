@@ -42,6 +42,7 @@ RESETS = {
 
 
 @needs("typescript")
+@pytest.mark.long
 def test_get_keeps_its_host_and_a_body_without_a_length_in_both_http_versions(service: Service) -> None:
     for agent in service.pair():
         connection = connect(service, agent.port)
@@ -51,6 +52,7 @@ def test_get_keeps_its_host_and_a_body_without_a_length_in_both_http_versions(se
             assert (reply["sha256"], reply["headers"]["host"]) == (hashlib.sha256(b"query").hexdigest(), AUTHORITY)
 
 
+@pytest.mark.long
 def test_response_timeout_starts_at_the_end_of_the_upload(service: Service) -> None:
     agents = service.pair("--response-timeout", "1s")
     uploads = [begin_upload(service, agent.port, path, 9) for path in ("/echo/k", "/gated/k") for agent in agents]
@@ -63,6 +65,7 @@ def test_response_timeout_starts_at_the_end_of_the_upload(service: Service) -> N
     assert time.monotonic() - sent_at >= 1
 
 
+@pytest.mark.long
 def test_upload_that_the_service_never_reads_times_out(service: Service) -> None:
     service.create(1)
     agent = service.start("a", "--response-timeout", "1s")
@@ -77,6 +80,7 @@ def test_upload_that_the_service_never_reads_times_out(service: Service) -> None
 
 
 @needs("typescript")
+@pytest.mark.long
 def test_response_timeout_spares_quiet_grpc_watches(service: Service) -> None:
     agents = service.pair("--response-timeout", "1s", command=grpc_service(service))
     channels = [open_channel(service, agent.port) for agent in agents]
@@ -90,6 +94,7 @@ def test_response_timeout_spares_quiet_grpc_watches(service: Service) -> None:
 
 
 @needs("typescript")
+@pytest.mark.long
 def test_grpc_reset_keeps_its_status_before_and_after_the_first_message(service: Service) -> None:
     owner, other = service.pair(command=grpc_service(service))
     for address in ((owner.upstream, "127.0.0.1"), (owner.port, HOST), (other.port, HOST)):
@@ -105,6 +110,7 @@ def test_grpc_reset_keeps_its_status_before_and_after_the_first_message(service:
         echo_grpc(channel)
 
 
+@pytest.mark.long
 def test_upload_that_its_client_resets_without_an_error_never_ends_at_the_service(service: Service) -> None:
     def frame(kind: int, flags: int, stream: int, payload: bytes) -> bytes:
         return len(payload).to_bytes(3, "big") + bytes([kind, flags, 0, 0, 0, stream]) + payload
@@ -152,6 +158,7 @@ def test_tls_sets_x_forwarded_proto_and_renewed_files_are_read(service: Service)
     assert "x-forwarded-proto" not in request(proxy.port, "/echo/k").json()["headers"]
 
 
+@pytest.mark.long
 def test_cors_preflight_needs_no_key_and_gets_no_token(service: Service) -> None:
     origin = {"Origin": "https://app.example"}
     for agent in service.pair("--key", "header:Customer"):
@@ -165,6 +172,7 @@ def test_cors_preflight_needs_no_key_and_gets_no_token(service: Service) -> None
 
 
 @pytest.mark.parametrize("upstream", ["localhost:{port}", "http://127.0.0.1:{port}", "http://localhost:{port}/"])
+@pytest.mark.long
 def test_upstream_may_be_a_name_or_a_url(service: Service, upstream: str) -> None:
     service.create(1)
     assert request(service.start("a", "--upstream", upstream).port, "/echo/k").status == 200

@@ -54,6 +54,7 @@ def test_access_log_follows_a_request_and_a_rotation_and_hides_keys(service: Ser
     assert (line["request_id"], line["bytes"], line.get("cause")) == ('"\\\t\ufffd' + "x" * 124, 1 << 20, None)
 
 
+@pytest.mark.long
 def test_blocked_access_log_delays_no_request_and_no_stop(service: Service) -> None:
     service.create(1)
     os.mkfifo(pipe := service.folder / "pipe")
@@ -93,6 +94,7 @@ def test_errors_count_once_and_aborts_never(service: Service) -> None:
     assert other.metric('responses_total{source="peer",status="404"}') == 1
 
 
+@pytest.mark.long
 def test_client_that_leaves_a_stalled_response_has_timed_out(service: Service) -> None:
     owner, other = service.pair()
     with socket.create_connection((HOST, other.port), PATIENCE) as client, client.makefile("rb") as response:
@@ -117,6 +119,7 @@ def test_grpc_status_is_logged(service: Service) -> None:
 
 
 @pytest.mark.parametrize("target", ["closed", "silent", "another agent"])
+@pytest.mark.long
 def test_wrong_advertised_address_is_named(service: Service, target: str) -> None:
     service.create(1)
     wrong = free_port()
@@ -145,6 +148,7 @@ def test_wrong_advertised_address_is_named(service: Service, target: str) -> Non
         assert 0 < other.log.read_text().count("request failed") < count_failures(other)["unreachable"]
 
 
+@pytest.mark.long
 def test_timeout_at_a_frozen_agent_reaches_the_mesh(service: Service) -> None:
     owner, other = service.pair()
     request(other.port, "/echo/k").json()
@@ -157,6 +161,7 @@ def test_timeout_at_a_frozen_agent_reaches_the_mesh(service: Service) -> None:
     wait_for(lambda: describe(service).traffic.errors_per_second > 0)
 
 
+@pytest.mark.long
 def test_request_that_blocks_a_move_is_named_without_its_key(service: Service) -> None:
     owner, other = service.pair("--drain", "50s")
     connect(service, owner.port).request("POST", "/gated/secret/export")
@@ -172,6 +177,7 @@ def test_request_that_blocks_a_move_is_named_without_its_key(service: Service) -
     assert owner.metric("move_blocker_seconds") == 0
 
 
+@pytest.mark.long
 def test_lost_lease_is_named_at_the_owner_and_at_a_proxy(tmp_path: Path) -> None:
     with DevMesh(tmp_path) as mesh, ExitStack() as stack:
         service = Service(mesh, tmp_path, stack)
@@ -192,6 +198,7 @@ def test_lost_lease_is_named_at_the_owner_and_at_a_proxy(tmp_path: Path) -> None
 
 
 @pytest.mark.parametrize("fate", ["exits", "gets sick", "never starts"])
+@pytest.mark.long
 def test_failed_program_does_not_look_stopped(service: Service, fate: str) -> None:
     service.create(1)
     agent = service.start("a", "--health", "http:/health", "--health-interval", "50ms")

@@ -63,6 +63,7 @@ def test_forged_headers_never_reach_the_service_or_choose_a_target(service: Serv
         assert (refusal.status, refusal.headers["mesh-refused"]) == (421, "not_owner")
 
 
+@pytest.mark.long
 def test_refused_upload_leaves_its_connection_usable_or_announces_its_end(service: Service) -> None:
     _, other = service.pair()
     with closing(HTTPConnection(HOST, other.port, timeout=PATIENCE)) as connection:
@@ -93,6 +94,7 @@ def test_bad_requests_are_refused_with_their_cause(service: Service) -> None:
     wait_for(lambda: "cannot parse a request" in agent.log.read_text())
 
 
+@pytest.mark.long
 def test_request_without_a_key_goes_to_the_local_service_if_asked(service: Service) -> None:
     agents = service.pair("--no-key", "local")
     assert len({request(agent.port, "/health").json()["pid"] for agent in agents}) == 2
@@ -126,6 +128,7 @@ def test_request_is_held_during_a_move_and_sent_again_with_its_body(service: Ser
     assert reply["pid"] != first
 
 
+@pytest.mark.long
 def test_request_beyond_the_drain_keeps_its_shard_and_gets_its_response(service: Service) -> None:
     owner, other = service.pair("--drain", "300ms")
     with ThreadPoolExecutor() as threads:
@@ -139,6 +142,7 @@ def test_request_beyond_the_drain_keeps_its_shard_and_gets_its_response(service:
         running.result().json()
 
 
+@pytest.mark.long
 def test_key_without_an_owner_and_a_silent_service_get_errors_in_time(service: Service) -> None:
     service.create(1)
     proxy = service.proxy("--key", "path:2", "--hold", "200ms", "--response-timeout", "200ms")
@@ -151,6 +155,7 @@ def test_key_without_an_owner_and_a_silent_service_get_errors_in_time(service: S
 
 
 @pytest.mark.parametrize("entry", [0, 1])
+@pytest.mark.long
 def test_websocket_is_closed_with_1012_when_its_shard_moves(service: Service, entry: int) -> None:
     agents = service.pair()
     data = open_websocket(service, agents[entry].port)
@@ -172,6 +177,7 @@ def test_agents_serve_and_forward_over_tls(service: Service) -> None:
     assert b"not valid for name" in request(proxy.port, "/echo/k").body
 
 
+@pytest.mark.long
 def test_a_crowd_of_clients_leaves_descriptors_for_probes_and_requests(service: Service) -> None:
     service.create(1)
     service.prefix = ["prlimit", "--nofile=400"]

@@ -11,6 +11,7 @@ from meshkit import shard_of, v1
 
 
 @pytest.mark.parametrize("cache", ["restart", "token"])
+@pytest.mark.long
 def test_stopped_service_saves_before_its_successor_loads(service: Service, cache: str) -> None:
     owner, other = service.pair("--cache", cache, "--no-key", "local", "--linger", "1h", cache="exit")
     assert [count(other) for _ in range(5)] == [1, 2, 3, 4, 5]
@@ -35,6 +36,7 @@ def test_service_saves_before_each_move_and_restarts_only_for_a_shard_with_reque
 
 
 @pytest.mark.parametrize("then", ["stop", "stay"])
+@pytest.mark.long
 def test_process_that_lost_a_shard_with_its_lease_is_never_asked_to_save(service: Service, then: str) -> None:
     owner, other = service.pair("--cache", "restart", "--lease", "3s", cache="exit")
     count(owner)
@@ -48,6 +50,7 @@ def test_process_that_lost_a_shard_with_its_lease_is_never_asked_to_save(service
     assert service.lines("count-k") == []
 
 
+@pytest.mark.long
 def test_agents_restart_in_turn_and_hold_requests_beyond_the_hold_time(service: Service) -> None:
     program = f'"{sys.executable}" "{HERE}/plain_service.py" {{port}} "{service.folder}" exit'
     boot = f'cd "{service.folder}"; [ -e saves ] && echo down >>boots && sleep 3 && echo up >>boots; exec {program}'
@@ -73,6 +76,7 @@ def test_agents_restart_in_turn_and_hold_requests_beyond_the_hold_time(service: 
     assert service.lines("boots") == ["down", "up", "down", "up"]
 
 
+@pytest.mark.long
 def test_agent_whose_service_has_ended_does_not_wait_for_a_stuck_move(service: Service) -> None:
     service.create(1)
     owner = service.start("a", "--cache", "restart", "--stop-timeout", "1h", cache="exit")

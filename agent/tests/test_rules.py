@@ -54,6 +54,7 @@ def test_agents_and_proxies_take_their_keys_from_the_namespace_and_follow_an_app
     assert {key: servers(entries, f"/echo/{key}") for key in owners} == owners
 
 
+@pytest.mark.long
 def test_move_cuts_a_stream_that_the_namespace_has_named_since(service: Service) -> None:
     owner, other = service.pair("--drain", "1h")
     declare(service, "--streams", "POST:/gated")
@@ -85,6 +86,7 @@ def test_agent_without_any_key_names_both_cures(service: Service) -> None:
     assert "its own `--key`" in agent.log.read_text()
 
 
+@pytest.mark.long
 def test_agents_that_disagree_are_critical_until_one_has_left(service: Service) -> None:
     def findings() -> list[v1.Status.Finding]:
         found = service.admin.get_status(v1.GetStatusRequest()).findings
@@ -100,6 +102,7 @@ def test_agents_that_disagree_are_critical_until_one_has_left(service: Service) 
     wait_for(lambda: not findings())
 
 
+@pytest.mark.long
 def test_keys_change_only_while_no_agent_uses_the_old_ones(service: Service) -> None:
     service.create(1)
     agent = start(service, "a", "--key", "path:2")

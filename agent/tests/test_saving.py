@@ -74,6 +74,7 @@ def test_process_that_returns_from_a_partition_gets_no_request_before_it_is_repl
 
 
 @pytest.mark.parametrize("mode", ["restart", "per-shard"])
+@pytest.mark.long
 def test_disabled_shard_and_its_neighbour_keep_their_updates(service: Service, mode: str) -> None:
     service.create(2)
     agent = start(service, "a", mode)
@@ -94,6 +95,7 @@ def test_disabled_shard_and_its_neighbour_keep_their_updates(service: Service, m
 
 
 @pytest.mark.parametrize("mode", ["restart", "per-shard"])
+@pytest.mark.long
 def test_save_that_outlasts_the_drain_shows_in_the_exit_code_the_status_and_why(service: Service, mode: str) -> None:
     service.create(1)
     owner = start(service, "a", mode, "--drain", "100ms")
@@ -114,6 +116,7 @@ def test_save_that_fails_shows_in_the_exit_code_the_status_and_why(service: Serv
 
 
 @pytest.mark.parametrize("mode", ["restart", "per-shard"])
+@pytest.mark.long
 def test_stopping_agent_saves_before_an_overlapping_hand_over(service: Service, mode: str) -> None:
     service.create(1)
     owner = start(service, "a", mode)
@@ -132,6 +135,7 @@ def test_stopping_agent_saves_before_an_overlapping_hand_over(service: Service, 
 
 
 @pytest.mark.parametrize("mode", ["restart", "per-shard"])
+@pytest.mark.long
 def test_process_that_an_overlapping_move_keeps_from_saving_is_reported(service: Service, mode: str) -> None:
     service.create(1)
     use_overlap(service)
@@ -143,6 +147,7 @@ def test_process_that_an_overlapping_move_keeps_from_saving_is_reported(service:
 
 
 @pytest.mark.parametrize("mode", ["none", "hooks", "per-shard"])
+@pytest.mark.long
 def test_slow_responses_finish_when_an_overlapping_hand_over_does_not_wait(service: Service, mode: str) -> None:
     service.create(1)
     use_overlap(service)
@@ -158,6 +163,7 @@ def test_slow_responses_finish_when_an_overlapping_hand_over_does_not_wait(servi
     assert "cannot stop" not in owner.log.read_text()
 
 
+@pytest.mark.long
 def test_request_that_outlasts_every_limit_of_an_overlapping_move_does_not_spoil_the_exit(service: Service) -> None:
     owner, other = service.pair("--drain", "300ms")
     use_overlap(service)
@@ -166,6 +172,7 @@ def test_request_that_outlasts_every_limit_of_an_overlapping_move_does_not_spoil
     assert (response.read(), owner.stop()) == (b"loaded\nsaved\n", 128 + signal.SIGTERM)
 
 
+@pytest.mark.long
 def test_shard_is_enabled_again_beside_an_endless_request(service: Service) -> None:
     service.create(1)
     agent = start(service, "a", "none", "--drain", "300ms", cache="none")
@@ -177,6 +184,7 @@ def test_shard_is_enabled_again_beside_an_endless_request(service: Service) -> N
     assert (endless.read(), agent.stop()) == (b"loaded\nsaved\n", 128 + signal.SIGTERM)
 
 
+@pytest.mark.long
 def test_slow_requests_finish_when_a_pause_of_leases_ends(tmp_path: Path) -> None:
     modes = ("none", "restart", "hooks", "per-shard")
     with DevMesh(tmp_path) as mesh, ThreadPoolExecutor(16) as threads, ExitStack() as stack:

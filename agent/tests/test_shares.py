@@ -101,6 +101,7 @@ def revision(service: Service) -> int:
     return service.admin.list_services(v1.ListServicesRequest()).revision
 
 
+@pytest.mark.long
 def test_clients_that_give_up_on_a_slow_service_are_shown_although_others_succeed(service: Service) -> None:
     agents = service.pair()
 
@@ -121,6 +122,7 @@ def test_clients_that_give_up_on_a_slow_service_are_shown_although_others_succee
     assert counter(service, "_abandoned") == counter(service, "_failed") == statuses.count(0)
 
 
+@pytest.mark.long
 def test_wrong_key_rule_is_named_without_a_commit(service: Service) -> None:
     agents = service.pair("--key", "header:x-tenant")
     wait_for(lambda: describe(service).served == 1)
@@ -140,6 +142,7 @@ def test_wrong_key_rule_is_named_without_a_commit(service: Service) -> None:
     assert "secret" not in log + str(found)
 
 
+@pytest.mark.long
 def test_burst_and_trickle_of_requests_without_a_key_do_not_warn(service: Service) -> None:
     owner, _ = service.pair()
     health = set()
@@ -173,6 +176,7 @@ def test_errors_at_a_proxy_count_once(service: Service) -> None:
     assert [counter(service, kind) for kind in ("", "_server_error", "_abandoned")] == [2, 1, 1]
 
 
+@pytest.mark.long
 def test_refusal_of_an_overloaded_owner_counts_once(service: Service) -> None:
     service.create(1)
     owner = service.start("a", "--max-requests", "1")
@@ -188,6 +192,7 @@ def test_refusal_of_an_overloaded_owner_counts_once(service: Service) -> None:
         assert counter(service) == counter(service, "_overloaded") == 1
 
 
+@pytest.mark.long
 def test_proxy_that_reaches_no_owner_makes_its_service_unhealthy(service: Service) -> None:
     service.create(1)
     owner = service.start("a", "--advertise", f"{HOST}:{free_port()}")
@@ -203,6 +208,7 @@ def test_proxy_that_reaches_no_owner_makes_its_service_unhealthy(service: Servic
     assert (counter(service, "_undelivered"), counter(service, "_abandoned")) == (1, len(statuses) - 1)
 
 
+@pytest.mark.long
 def test_wrong_key_rule_of_a_proxy_is_named(service: Service) -> None:
     service.create(1)
     service.wait_for_owners(service.start("a"))
@@ -213,6 +219,7 @@ def test_wrong_key_rule_of_a_proxy_is_named(service: Service) -> None:
     assert "`--key query:id`" in found.summary and "mesh proxy" in found.detail
 
 
+@pytest.mark.long
 def test_readers_and_other_services_cannot_report(service: Service) -> None:
     service.create(1)
     reader = token(service, "reader", "--subject", "reader", "--scope", "mesh.observe")

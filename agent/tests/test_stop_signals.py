@@ -98,6 +98,7 @@ def test_stop_signal_hands_over_and_then_ends_the_service(service: Service, sign
 
 @pytest.mark.parametrize("script", ['"$@"; echo next >>"$0/signals"', '"$@" & wait', '"$@" | cat'])
 @pytest.mark.parametrize("shell", ["sh", "bash"])
+@pytest.mark.long
 def test_stop_signal_reaches_a_server_below_a_shell(service: Service, shell: str, script: str) -> None:
     service.create(1)
     command = [shell, "-c", script, str(service.folder), *server(service, "SIGQUIT=exit SIGTERM=exit")]
@@ -124,6 +125,7 @@ def test_process_of_a_shard_gets_the_stop_signal(service: Service) -> None:
         (SIGQUIT, "SIGQUIT=log", ["SIGQUIT", "SIGTERM"]),
     ],
 )
+@pytest.mark.long
 def test_service_that_the_stop_signal_does_not_stop_gets_sigterm(
     service: Service, signal: Signals, action: str, seen: list[str]
 ) -> None:
@@ -147,6 +149,7 @@ def test_sigquit_is_passed_on_to_java_and_stops_nothing(service: Service) -> Non
 
 
 @pytest.mark.parametrize("flags", [(), ("--cache", "restart"), ("--cache", "hooks", "--hooks", "/hooks")])
+@pytest.mark.long
 def test_clean_exit_after_a_forwarded_signal_is_a_stop(service: Service, flags: tuple[str, ...]) -> None:
     owner, other = service.pair(*flags, command=server(service, "SIGUSR1=exit"))
     assert count(other) == 1

@@ -81,6 +81,7 @@ def test_address_is_probed_again_after_its_peer_has_closed_it(service: Service) 
     assert methods == {"OPTIONS"}
 
 
+@pytest.mark.long
 def test_grpc_server_that_rejects_the_probe_gets_no_call(service: Service) -> None:
     port, calls = free_port(), []
     proxy = proxy_for_owner_at(service, port)

@@ -115,16 +115,19 @@ def assert_saves_after_one_sigterm(service: Service, agent: Agent, *further: str
         "python",
     ],
 )
+@pytest.mark.long
 def test_wrapped_server_gets_one_sigterm_and_time_to_save(service: Service, script: str, code: int) -> None:
     assert assert_saves_after_one_sigterm(service, wrapped(service, script)) == code
 
 
 @needs("typescript")
+@pytest.mark.long
 def test_master_stops_its_own_workers(service: Service) -> None:
     assert_saves_after_one_sigterm(service, wrapped(service, "$SERVER master; :"), "worker SIGTERM", "worker saved")
 
 
 @needs("typescript")
+@pytest.mark.long
 def test_server_whose_wrapper_swallows_sigterm_gets_it_before_sigkill(service: Service) -> None:
     agent = wrapped(service, "trap exit TERM; $SERVER & wait", grace="3s")
     began = time.monotonic()
@@ -136,6 +139,7 @@ def test_server_whose_wrapper_swallows_sigterm_gets_it_before_sigkill(service: S
 
 @needs("typescript")
 @pytest.mark.parametrize("script", ["exec $SERVER", "$SERVER; echo next >>events", "exec npm start"])
+@pytest.mark.long
 def test_signals_reach_the_server_and_end_neither_wrapper_nor_agent(service: Service, script: str) -> None:
     service.prefix = UNPRIVILEGED
     agent, sent = wrapped(service, script), []
@@ -147,6 +151,7 @@ def test_signals_reach_the_server_and_end_neither_wrapper_nor_agent(service: Ser
 
 
 @needs("typescript")
+@pytest.mark.long
 def test_sighup_stays_ignored_under_nohup(service: Service) -> None:
     service.prefix = ["nohup"]
     agent = wrapped(service, "exec $SERVER")
@@ -170,6 +175,7 @@ EACH_USER = pytest.mark.parametrize("user", [pytest.param("root", marks=needs("m
 
 
 @EACH_USER
+@pytest.mark.long
 def test_command_restarts_only_after_all_descendants_of_its_killed_keeper(service: Service, user: str) -> None:
     agent, keeper = start_escapes(service, user)
     sentinel = child(agent.process.pid, "sentinel")
@@ -183,6 +189,7 @@ def test_command_restarts_only_after_all_descendants_of_its_killed_keeper(servic
 
 
 @EACH_USER
+@pytest.mark.long
 def test_descendants_die_with_agent_and_keeper_and_no_exit_is_reported(service: Service, user: str) -> None:
     agent, keeper = start_escapes(service, user, "--lease", "3s")
     is_exposed = user == "user" and "NoNewPrivs:\t0" in Path("/proc/self/status").read_text()
@@ -210,6 +217,7 @@ def test_descendants_end_with_the_lease_if_agent_and_keeper_are_frozen(service: 
 
 
 @pytest.mark.parametrize("signal", [SIGTERM, SIGKILL])
+@pytest.mark.long
 def test_frozen_keeper_ends_its_command_when_the_agent_ends(service: Service, signal: int) -> None:
     service.create(1)
     agent = service.start("a")
@@ -220,6 +228,7 @@ def test_frozen_keeper_ends_its_command_when_the_agent_ends(service: Service, si
     wait_for(lambda: not is_running(pid))
 
 
+@pytest.mark.long
 def test_killed_keeper_takes_no_other_process_with_it(service: Service) -> None:
     service.create(2)
     service.prefix = ["sh", "-c", 'sleep 601 & exec "$@"', "sh"]
@@ -252,6 +261,7 @@ def test_command_keeps_its_user_its_privileges_and_its_view_of_processes(service
     ],
     ids=["usual", "unusual"],
 )
+@pytest.mark.long
 def test_command_inherits_the_state_of_a_direct_start(service: Service, unusual: str) -> None:
     service.create(1)
     (service.folder / "show").write_text(INHERITED)
@@ -271,6 +281,7 @@ def test_command_inherits_the_state_of_a_direct_start(service: Service, unusual:
 
 
 @needs("isolation")
+@pytest.mark.long
 def test_process_1_reaps_orphans_and_its_successor_reports_its_exit(service: Service) -> None:
     service.create(1)
     service.prefix = [*CONTAINER, "--mount-proc", "sh", "-c", '(sleep 601 &); exec "$@"', "sh"]

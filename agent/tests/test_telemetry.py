@@ -45,6 +45,7 @@ def queues(service: Service, *agents: Agent) -> list[int]:
     return [reports[agent.name].get("queue", 0) for agent in agents]
 
 
+@pytest.mark.long
 def test_shards_move_by_a_reported_figure_once_it_has_a_weight(service: Service) -> None:
     service.mesh.cli("config", "set", "rebalance.ramp=0", "--yes")
     service.create(16)

@@ -14,7 +14,13 @@ usage_error() {
 list_steps() {
     local name
     for name in "${chosen[@]}" "${affected_long[@]}"; do
-        if is_among "$name" "${LONG_STEPS[@]}"; then echo "$name (long)"; else echo "$name"; fi
+        if is_among "$name" "${LONG_STEPS[@]}"; then
+            echo "$name (long)"
+        elif is_among "$name" "${RELEASE_STEPS[@]}"; then
+            echo "$name (release)"
+        else
+            echo "$name"
+        fi
     done
 }
 
@@ -41,9 +47,10 @@ choose_named() {
         long) chosen+=("${LONG_STEPS[@]}") reuses_passes=yes ;;
         changed) usage_error "cannot combine changed with other steps: run ./check changed [COMMIT] on its own" ;;
         test) chosen+=("${CRATE_TESTS[@]}") ;;
+        more) chosen+=("${MORE_TESTS[@]}") ;;
         e2e) chosen+=("${END_TO_END_TESTS[@]}") ;;
         *)
-            is_among "$name" "${QUICK_STEPS[@]}" "${LONG_STEPS[@]}" ||
+            is_among "$name" "${QUICK_STEPS[@]}" "${LONG_STEPS[@]}" "${RELEASE_STEPS[@]}" ||
                 usage_error "cannot run '$name': there is no such step. ./check --list names the steps, and ./check --help explains them."
             chosen+=("$name")
             ;;
@@ -69,7 +76,7 @@ read_arguments() {
         choose_named "${words[@]}"
     else
         chosen=("${QUICK_STEPS[@]}")
-        [[ $only_lists == no ]] || chosen+=("${LONG_STEPS[@]}")
+        [[ $only_lists == no ]] || chosen+=("${LONG_STEPS[@]}" "${RELEASE_STEPS[@]}")
     fi
 
     [[ $only_lists == no ]] || { list_steps && exit 0; }

@@ -22,7 +22,7 @@ function matches(entry, path,    crate) {
     return path ~ expressions[entry]
 }
 
-# Adds an entry to the list that is being read, or a group's entries.
+# Adds an entry to the list that is being read, or the entries of a group or of another step.
 function add(entry,    inherited, count, i) {
     if (entry !~ /^@/) {
         lists[name] = lists[name] " " entry
@@ -30,6 +30,7 @@ function add(entry,    inherited, count, i) {
         if (name !~ /^@/) steps_of[entry] = steps_of[entry] " " name
         return
     }
+    sub(/^@step:/, "", entry)
     if (!(entry in lists)) {
         print "check: cannot read " FILENAME ": line " FNR " uses " entry " before its list" >"/dev/stderr"
         exit 2

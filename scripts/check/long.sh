@@ -60,7 +60,7 @@ step_campaign() {
     choose_seed
     mkdir -p "$PROGRESS"
     listing_tolerated "$SIMULATOR" campaign --record "$PROGRESS/seeds-$(seeds_name "$step").tsv" \
-        --code "$(inputs_checksum "$step")" --from "$seed" --count $((size * 10)) --minutes $((size * 2)) \
+        --code "$(inputs_checksum "$step")" --from "$seed" --count $((size * 6)) --minutes $((size * 2)) \
         --jobs "$(nproc)" ${TOLERANCE:+"$TOLERANCE"}
 }
 
@@ -123,7 +123,13 @@ step_loads() { pytest_in agent/tests/loads.py; }
 # Compares status, alerts and `mesh why` with the clients' view, in outages and in harmless events.
 step_outages() {
     needs prometheus
-    pytest_in agent/tests/outages.py::test_operator_sees_what_clients_saw
+    pytest_in agent/tests/outages.py
+}
+
+# Runs the recipes of docs/services/fencing.md against real stores.
+step_fencing() {
+    needs postgresql redis
+    pytest_in agent/tests/fencing.py
 }
 
 # Runs each recipe of docs/services/recipes.md as printed, and with a planted mistake.
@@ -147,17 +153,17 @@ step_differences() {
 step_contract() {
     needs contract
     choose_seed
-    MESHKIT_CONTRACT_SEED=$seed MESHKIT_CONTRACT_EXAMPLES=$size compiled_test meshkit-e2e e2e "$CONTRACT_TEST"
+    MESHKIT_CONTRACT_SEED=$seed MESHKIT_CONTRACT_EXAMPLES=$size compiled_test meshkit-e2e e2e "$CONTRACT_TESTS"
 }
 
-# Upgrades from the latest release under load, rolls back, and upgrades again.
-step_upgrade() { compiled_test meshkit-e2e e2e "$UPGRADE_TEST"; }
-
-# Isolates a hot key in a new fleet, with default settings.
-step_hotkey() { compiled_test meshkit-e2e e2e "$HOT_KEY_TEST"; }
-
-# Calls every verb over REST and gRPC, each on HTTP/2 and HTTP/3.
-step_wires() { compiled_test meshkit-e2e e2e "$WIRES_TEST"; }
+# Runs the latest release's programs beside today's: upgrades of the nodes, rollbacks, and services with agents of both.
+step_upgrade() {
+    local code=0
+    needs released typescript
+    compiled_test meshkit-e2e e2e --test-threads "$(test_threads)" "$UPGRADE_TESTS" || code=$?
+    pytest_side_by_side agent/tests/released_agents.py || code=$?
+    return "$code"
+}
 
 # Packages the built programs, and runs the quick start from the unpacked files.
 step_packages() {

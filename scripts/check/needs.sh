@@ -3,7 +3,7 @@
 
 # The needs of the end-to-end tests. A test is ignored if MESHKIT_MISSING lists its need (tests/e2e/build.rs), and
 # otherwise fails without it.
-TEST_NEEDS=(age api python sdk typescript promtool prometheus chromium systemd namespaces vde mounts ptrace)
+TEST_NEEDS=(age api python sdk typescript litestream promtool prometheus chromium systemd namespaces vde mounts ptrace)
 # The needs of tests/kubernetes/run.sh. The example service runs on Node.js, which `typescript` checks for.
 CLUSTER_NEEDS=(helm kubernetes namespaces isolation overlays sdk typescript)
 

@@ -7,80 +7,80 @@ FIRST=(format tidy)
 LINTS=(python docs)
 TOOL_LINTS=(scripts typescript console workflows alerts dependencies advisories)
 
-# Each step test-CRATE runs the unit and integration tests of the crate meshkit-CRATE. These have no real clock.
-COMPUTING_CRATES=(test-{statemachine,statemachine-serving,proto,api-input,api-manual,api-records,agent-databases,chaos})
-WAITING_CRATES=(test-{api-server,api-client,raft,replication,cli,node,api-quic,jepsen-style-tests,controllers,agent,bench})
-WAITING_CRATES+=(test-{api-https,fleet,harness,raft-rocksdb})
-CRATE_TESTS=("${COMPUTING_CRATES[@]}" "${WAITING_CRATES[@]}")
+# Each step test-CRATE runs the unit and integration tests of the crate meshkit-CRATE.
+CRATE_TESTS=(test-{statemachine,api-server,api-client,raft,replication,cli,jepsen-style-tests,chaos,controllers,agent})
+CRATE_TESTS+=(test-{agent-databases,statemachine-serving,proto,api-input,api-manual,api-records,api-quic,api-https})
+CRATE_TESTS+=(test-{node,bench,fleet,harness,raft-rocksdb})
 # Each step e2e-SUBJECT runs a folder of tests/e2e. In each group the slowest steps come first, so that its lanes end together.
 END_TO_END_TESTS=(e2e-{services,cluster,regions,storage,shards,release,transport,auth,watch,docs,cli})
-PROGRAM_TESTS=(agent pytest browser outage resizes fencing readme)
+PROGRAM_TESTS=(agent pytest browser readme)
 
 QUICK_STEPS=("${FIRST[@]}" "${LINTS[@]}" "${TOOL_LINTS[@]}" build compile "${CRATE_TESTS[@]}" doctests sdks simulation)
-QUICK_STEPS+=("${END_TO_END_TESTS[@]}" "${PROGRAM_TESTS[@]}" tour lint rustdoc)
+QUICK_STEPS+=("${END_TO_END_TESTS[@]}" "${PROGRAM_TESTS[@]}" tour lint)
 
-# Long steps with a simulated clock, those that need about one core, and those that need the whole machine.
-SIMULATED=(campaign seeds plants traces properties observer)
-LOADED=(elastic habits databases restores outages contract upgrade hotkey wires fuzz)
-BUSY=(live benchmarks)
-# These two groups and the recipes mostly wait, each for about as long.
-AGENTS=(deploys loads gateways differences)
-INSTALLS=(packages kubernetes chart)
-LONG_STEPS=(simulator "${SIMULATED[@]}" "${LOADED[@]}" "${AGENTS[@]}" "${INSTALLS[@]}" recipes "${BUSY[@]}")
+# Each step more-STEP runs the tests that the quick step STEP leaves to the long run.
+MORE_END_TO_END_TESTS=("${END_TO_END_TESTS[@]/#/more-}")
+MORE_TESTS=(more-{agent,browser,pytest} "${MORE_END_TO_END_TESTS[@]}" more-test-jepsen-style-tests)
+# Long steps with a simulated clock, those that mostly wait, and those that need about one core.
+COMPUTING=(campaign plants seeds observer traces properties fuzz rustdoc)
+WAITING=(chart recipes loads deploys outages kubernetes differences packages gateways fencing)
+LOADED=(upgrade habits databases elastic restores contract)
+LONG_STEPS=("${COMPUTING[@]}" "${WAITING[@]}" "${MORE_TESTS[@]}" "${LOADED[@]}" live)
+# Only a release runs this step.
+RELEASE_STEPS=(benchmarks)
 
 # The steps that run tests/e2e, whose build depends on the tools that this machine lacks.
-USES_E2E=("${END_TO_END_TESTS[@]}" contract upgrade hotkey wires)
+USES_E2E=("${END_TO_END_TESTS[@]}" "${MORE_END_TO_END_TESTS[@]}" contract upgrade)
 
 # Tests must not run against old programs, so this adds the steps that build them.
 choose_prerequisites() {
-    if is_due campaign plants; then
-        chosen+=(simulator)
-        # A pass does not show that the program is still there.
-        forget_result simulator
+    if is_due "${CRATE_TESTS[@]}" "${USES_E2E[@]}" more-test-jepsen-style-tests sdks simulation seeds plants properties observer traces; then
+        chosen+=(compile)
     fi
-    if is_due "${CRATE_TESTS[@]}" "${USES_E2E[@]}" sdks simulation seeds plants properties observer traces; then chosen+=(compile); fi
-    if is_due compile "${PROGRAM_TESTS[@]}" "${LONG_STEPS[@]}"; then chosen+=(build); fi
+    if is_due compile "${PROGRAM_TESTS[@]}" "${LONG_STEPS[@]}" "${RELEASE_STEPS[@]}"; then chosen+=(build); fi
 }
 
 # Fetches tools while the build runs, so that no test waits for a download.
 prepare() {
     run "${TOOL_LINTS[@]}"
     if is_due "${USES_E2E[@]}"; then list_missing "${TEST_NEEDS[@]}"; fi
-    if is_due fencing; then list_missing postgresql redis; fi
-    if is_due browser; then list_missing chromium glewlwyd nginx; fi
+    if is_due browser; then list_missing chromium; fi
 }
 
 # cargo holds the build folder's lock while it compiles, so the steps that call it share one lane.
+# The linter has no deadline, so it can wait for the processor time that the tests leave.
 run_compiling_steps() {
     run tour doctests
-    when_idle run lint rustdoc
+    when_idle run lint
 }
 
-# Tests with real clocks mostly wait, and have priority. Two lanes of them keep about three quarters of the cores busy,
-# and more would make them late. Each lane helps the other once it has finished its own steps.
-# Lints and simulations use the processor time that is left.
+# Two lanes run two tests each at a time. More would make the tests with real clocks late.
+# Each lane helps the other once it has finished its own steps.
 run_quick_tests() {
-    local others=("${PROGRAM_TESTS[@]}" "${WAITING_CRATES[@]}")
-    lane run "${END_TO_END_TESTS[@]}" "${others[@]}"
-    lane run "${others[@]}" "${END_TO_END_TESTS[@]}"
+    local computing=(simulation sdks "${CRATE_TESTS[@]}")
+    lane run "${END_TO_END_TESTS[@]}" "${PROGRAM_TESTS[@]}" "${computing[@]}"
+    lane run "${PROGRAM_TESTS[@]}" "${computing[@]}" "${END_TO_END_TESTS[@]}"
     lane run_compiling_steps
-    lane when_idle run simulation "${COMPUTING_CRATES[@]}" sdks
     wait_for_lanes
 }
 
-run_simulated_steps() {
-    run simulator
-    if has_passed simulator; then run "${SIMULATED[@]}"; fi
-}
-
+# The computing steps get half of the cores while the tests that mostly wait run, and all cores after that.
 run_long_tests() {
-    lane when_idle run_simulated_steps
-    run "${LOADED[@]}"
-    lane run "${AGENTS[@]}"
-    lane run "${INSTALLS[@]}"
-    run recipes
+    # Its build takes every core, which would make other steps late.
+    if is_due upgrade chart live benchmarks; then have released || true; fi
+
+    lane on_half_the_cores run "${COMPUTING[@]}"
+    lane run "${WAITING[@]}"
+    lane run "${WAITING[@]}" "${MORE_TESTS[@]}"
+    run "${WAITING[@]}" "${MORE_TESTS[@]}" "${COMPUTING[@]}"
     wait_for_lanes
-    run "${BUSY[@]}"
+
+    lane run "${LOADED[@]}"
+    run "${LOADED[@]}"
+    wait_for_lanes
+
+    # Each of these needs the whole machine.
+    run live "${RELEASE_STEPS[@]}"
 }
 
 run_in_order() {
@@ -91,7 +91,7 @@ run_in_order() {
     lane prepare
     run build
     wait_for_lanes
-    if is_due "${USES_E2E[@]}"; then list_missing "${TEST_NEEDS[@]}" released; fi
+    if is_due "${USES_E2E[@]}"; then list_missing "${TEST_NEEDS[@]}"; fi
     run compile
     has_passed build compile || return 0
 

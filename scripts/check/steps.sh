@@ -69,11 +69,15 @@ run() {
     done
 }
 
+# call_function STEP: calls the function of a step.
+call_function() {
+    if [[ $1 == *-* ]]; then "step_${1%%-*}" "${1#*-}"; else "step_$1"; fi
+}
+
 # Calls the function of the running step, and writes its seconds on the clock and on the processor to a file.
 call_step() {
-    local TIMEFORMAT='%0R %0U %0S' call=("step_$step")
-    [[ $step != *-* ]] || call=("step_${step%%-*}" "${step#*-}")
-    { time { (set -e && "${call[@]}") </dev/null 2>&1; }; } 2>"$log/$step.time"
+    local TIMEFORMAT='%0R %0U %0S'
+    { time { (set -e && call_function "$step") </dev/null 2>&1; }; } 2>"$log/$step.time"
 }
 
 run_step() {
@@ -136,7 +140,18 @@ lane() {
     lanes+=($!)
 }
 
-# when_idle COMMAND...: runs a command on the processor time that the other lanes leave. Use it only in a lane.
+# on_half_the_cores COMMAND...: leaves the other cores to the other lanes. Use it only in a lane.
+on_half_the_cores() {
+    local pid=$BASHPID cores
+    if [[ $is_parallel == yes ]]; then
+        cores=$(python3 -c 'import os; cores = sorted(os.sched_getaffinity(0)); print(*cores[len(cores) // 2 :], sep=",")')
+        taskset --cpu-list --pid "$cores" "$pid" >/dev/null
+    fi
+    "$@"
+}
+
+# when_idle COMMAND...: runs a command on the processor time that the other lanes leave. Use it only in a lane, and never
+# for a step with a deadline.
 when_idle() {
     local pid=$BASHPID
     renice -n 19 -p "$pid" >/dev/null

@@ -3,15 +3,39 @@
 
 PROGRAMS=${MESHKIT_BIN_DIR:-$TARGET_DIR/debug}
 PATH_WITHOUT_NEEDS=$PATH
-# Tests that mostly wait run on more threads than there are cores.
-WAITING_THREADS=${MESHKIT_TEST_THREADS:-$((2 * $(nproc)))}
 # These unit tests need Python, so they have a step of their own.
 SDK_COMPARISON=peer::tests::python::
-# Each of these end-to-end tests takes a core for over a minute, so `./check long` runs it.
-CONTRACT_TEST=docs::openapi::
-UPGRADE_TEST=release::upgrade::rolling_upgrade_
-HOT_KEY_TEST=services::elastic::hot_key_is_isolated_and_shared_with_the_default_
-WIRES_TEST=transport::verbs::every_verb_over_every_wire
+# These end-to-end tests have long steps of their own.
+CONTRACT_TESTS=docs::openapi::
+UPGRADE_TESTS=release::upgrade::
+
+# Prints the number of tests that a step runs at once. Steps run in two lanes, so that makes two tests for each core.
+test_threads() {
+    local lanes=1
+    [[ $is_parallel == no ]] || lanes=2
+    echo "${MESHKIT_TEST_THREADS:-$((2 * $(nproc) / lanes))}"
+}
+
+# Succeeds if the running step has the tests that a quick step leaves to the long run.
+wants_long_tests() { [[ $step == more-* ]]; }
+
+# step_more STEP
+step_more() { call_function "$1"; }
+
+# choose_tests STEP: reads the names of a step's Rust tests, and prints those that belong to the running step.
+choose_tests() {
+    local all=$log/$step.all long=$log/$step.long
+    sort >"$all"
+    sed -n "s/^$1 //p" scripts/check/long-tests.txt | sort >"$long"
+    if comm -13 "$all" "$long" | grep . >&2; then
+        echo "check: scripts/check/long-tests.txt names these tests, which $1 does not have" >&2
+        return 1
+    fi
+    if wants_long_tests; then cat "$long"; else comm -23 "$all" "$long"; fi
+}
+
+# test_names CRATES TARGETS: prints the names of compiled tests.
+test_names() { run_compiled "$@" --list | sed -n 's/: test$//p'; }
 
 step_build() {
     build_programs
@@ -28,22 +52,22 @@ step_tidy() { cargo_test --test tidy && tests/tidy/check_summary.sh; }
 step_doctests() { cargo_test --doc; }
 
 # step_test CRATE
-step_test() {
-    local threads=$WAITING_THREADS
-    if is_among "$step" "${COMPUTING_CRATES[@]}"; then threads=$(nproc); fi
-    compiled_test "meshkit-$1" 'lib|bin|it' --test-threads "$threads" --skip "$SDK_COMPARISON"
-}
+step_test() { test_names "meshkit-$1" 'lib|bin|it' | sed "/^$SDK_COMPARISON/d" | run_chosen "meshkit-$1" 'lib|bin|it'; }
 
 step_simulation() { compiled_test meshkit-chaos simulation --skip long::; }
 
 # step_e2e SUBJECT
 step_e2e() {
+    test_names meshkit-e2e e2e | grep "^$1::" | grep -vE "^($CONTRACT_TESTS|$UPGRADE_TESTS)" | run_chosen meshkit-e2e e2e
+}
+
+# run_chosen CRATES TARGETS: reads the names of tests, and runs those that belong to the running step.
+run_chosen() {
     local names
-    # A filter would also match the subject's name inside another subject.
-    mapfile -t names < <(run_compiled meshkit-e2e e2e --list | sed -n "s/^\($1::.*\): test$/\1/p" |
-        grep -vE "^($CONTRACT_TEST|$UPGRADE_TEST|$HOT_KEY_TEST|$WIRES_TEST)")
-    [[ ${#names[@]} -gt 0 ]] || { echo "check: tests/e2e/$1 has no tests" >&2 && return 1; }
-    compiled_test meshkit-e2e e2e --test-threads "$WAITING_THREADS" --exact "${names[@]}"
+    choose_tests "${step#more-}" >"$log/$step.names" || return
+    mapfile -t names <"$log/$step.names"
+    [[ ${#names[@]} -gt 0 ]] || { echo "check: $step has no tests" >&2 && return 1; }
+    compiled_test "$@" --test-threads "$(test_threads)" --exact "${names[@]}"
 }
 
 # run_compiled CRATES TARGETS ARGUMENT...: runs test programs as `cargo test` would, but without waiting for cargo's lock.
@@ -88,7 +112,7 @@ count_rust() {
 test_variables() {
     local name
     [[ $PATH == "$PATH_WITHOUT_NEEDS" ]] || printf "PATH=%q\$PATH " "${PATH%"$PATH_WITHOUT_NEEDS"}"
-    for name in MESHKIT_BIN_DIR MESHKIT_MISSING PROPTEST_RNG_SEED MESHKIT_TRACE{S,_SEED} MESHKIT_CONTRACT_{SEED,EXAMPLES}; do
+    for name in MESHKIT_BIN_DIR MESHKIT_{MISSING,TOLERATE_REPORTS} PROPTEST_{RNG_SEED,CASES} MESHKIT_TRACE{S,_SEED} MESHKIT_CONTRACT_{SEED,EXAMPLES}; do
         [[ -z ${!name:-} ]] || printf '%s=%q ' "$name" "${!name}"
     done
 }
@@ -106,24 +130,12 @@ conclude() {
 }
 
 # The tests of the Python package.
-step_pytest() { pytest_side_by_side api/python; }
+step_pytest() { pytest_chosen api/python; }
 
 # Runs `mesh agent` and `mesh proxy` with real services.
 step_agent() {
-    list_missing typescript isolation mounts released litestream seaweedfs
-    pytest_side_by_side agent/tests
-}
-
-# Kills a service under a real Prometheus. `./check long` runs the other outages.
-step_outage() {
-    needs prometheus
-    pytest_in agent/tests/outages.py::test_dead_service_alerts_only_its_team
-}
-
-# Runs the recipes of docs/services/fencing.md against real stores.
-step_fencing() {
-    needs postgresql redis
-    pytest_in agent/tests/fencing.py
+    list_missing typescript isolation mounts litestream seaweedfs
+    pytest_chosen agent/tests
 }
 
 pytest_in() {
@@ -132,7 +144,16 @@ pytest_in() {
 }
 
 # Runs tests in several processes, each with its own mesh and its own ports.
-pytest_side_by_side() { PYTEST_ADDOPTS="--numprocesses $WAITING_THREADS --dist worksteal --durations 20" pytest_in "$1"; }
+pytest_side_by_side() {
+    PYTEST_ADDOPTS="${PYTEST_ADDOPTS:-} --numprocesses $(test_threads) --dist worksteal --durations 20" pytest_in "$1"
+}
+
+# Runs the tests that belong to the running step. The mark `long` leaves a test to the long run.
+pytest_chosen() {
+    local marks='not long'
+    ! wants_long_tests || marks=long
+    PYTEST_ADDOPTS="-m '$marks'" pytest_side_by_side "$1"
+}
 
 # count_pytest COMMAND... TESTS: runs a command that takes pytest's options, and counts its tests.
 count_pytest() {
@@ -156,31 +177,23 @@ step_sdks() {
     compiled_test meshkit-api-client lib "$SDK_COMPARISON"
 }
 
-# Splits and merges shards under traffic, kills and elections. `./check long` makes more of them.
-step_resizes() { resize_under_faults 150 1 kill-leader,kill-member; }
-
-# resize_under_faults COUNT SEED NEMESES
-resize_under_faults() {
-    local code=0
-    needs sdk
-    rm -rf "${TARGET_DIR:?}/live-$step"
-    limited "$PROGRAMS/meshkit-jepsen-style-tests" run --workloads elastic --nemeses "$3" \
-        --seconds 0 --resizes "$1" --seed "$2" --out "$TARGET_DIR/live-$step" || code=$?
-    conclude "$code" $((code == 0)) $((code != 0))
-}
-
-# The tests of the web console, in Chromium.
+# The tests of the web console, in Chromium. The long run has the files named `*.long.spec.ts`.
 step_browser() {
-    local code=0 output=$log/browser.output passed failed skipped where name
-    needs console chromium glewlwyd nginx
-    MESHKIT_BIN=$PROGRAMS TMPDIR=$log FORCE_COLOR=0 limited scripts/console.sh test 2>&1 | tee "$output" || code=$?
+    local code=0 output=$log/$step.output choice=--grep-invert passed failed skipped where name
+    needs console chromium
+    if wants_long_tests; then
+        needs glewlwyd nginx
+        choice=--grep
+    fi
+    MESHKIT_BIN=$PROGRAMS TMPDIR=$log FORCE_COLOR=0 limited scripts/console.sh test "$choice" '[.]long[.]spec' 2>&1 |
+        tee "$output" || code=$?
     read -r passed failed skipped < <(awk '/^  [0-9]+ [a-z]+/ { n[$2] = $1 } END { print n["passed"] + 0, n["failed"] + 0, n["skipped"] + 0 }' "$output")
     while read -r _ _ where _ name; do
         name=${name%% ─*}
         failure "$name" "scripts/console.sh test ${where%:*}" \
             "$(grep -EA 2 '^  [0-9]+\) ' "$output" | grep -FA 2 "$name" | sed -n '3s/^ *//p')"
     done < <(sed -n '/^  [0-9]* failed$/,/^  [0-9]/ { /^    \[/p }' "$output")
-    while ((skipped-- > 0)); do skip "a test of the console" "see the output of the step browser"; done
+    while ((skipped-- > 0)); do skip "a test of the console" "see the output of the step $step"; done
     conclude "$code" "$passed" "$failed"
 }
 

@@ -7,7 +7,7 @@
 set -euo pipefail
 packages=$(realpath -e -- "${1:?usage: scripts/package/e2e.sh PACKAGES [STEP...]}")
 steps=("${@:2}")
-[[ ${#steps[@]} -gt 0 ]] || steps=(e2e agent pytest)
+[[ ${#steps[@]} -gt 0 ]] || steps=(e2e agent pytest more upgrade)
 
 cd -- "$(dirname -- "${BASH_SOURCE[0]}")/../.."
 # shellcheck source=scripts/setup.sh
@@ -15,6 +15,7 @@ cd -- "$(dirname -- "${BASH_SOURCE[0]}")/../.."
 
 (cd "$packages" && sha256sum --quiet --check SHA256SUMS)
 ./check build
+scripts/released.sh
 
 unpacked=$TARGET_DIR/packaged
 programs=$unpacked/usr/bin

@@ -125,7 +125,8 @@ fn work_on_the_upstream_branch_does_not_count() {
 #[test]
 fn lock_file_toolchain_and_unlisted_paths_select_all_steps() {
     let repository = Repository::new();
-    let all = Vec::from_iter(repository.shell("./check --list").lines().map(str::to_owned));
+    let mut all = Vec::from_iter(repository.shell("./check --list").lines().map(str::to_owned));
+    all.retain(|step| step != "benchmarks (release)");
     for path in ["Cargo.lock", "rust-toolchain.toml", "new folder/größe.rs"] {
         repository.edit(path);
         assert_eq!(repository.changed("HEAD"), all, "{path}");

@@ -290,7 +290,10 @@ fn entries_that_are_taken_from_the_lists_are_missed() {
 fn each_step_has_a_list_and_each_test_has_a_step() {
     let workspace = Workspace::load();
     let listing = output_of(&workspace.root, &["bash", "check", "--list"]);
-    let steps: BTreeSet<_> = listing.lines().map(|line| line.replace(" (long)", "")).collect();
+    let steps: BTreeSet<_> = listing
+        .lines()
+        .filter_map(|line| line.split(' ').next().map(str::to_owned))
+        .collect();
     let inputs = workspace.inputs(&workspace.lists());
     assert_eq!(steps, inputs.keys().cloned().collect());
 

@@ -157,6 +157,7 @@ def pair(shared: DevMesh, tmp_path_factory: pytest.TempPathFactory) -> Iterator[
         yield start_pair(Service(shared, tmp_path_factory.mktemp("pair"), stack, 1))
 
 
+@pytest.mark.long
 def test_rolling_restart_under_load_fails_no_request_and_loses_no_update(
     shared: DevMesh, tmp_path: Path, stack: ExitStack
 ) -> None:
@@ -258,6 +259,7 @@ def test_move_admits_requests_beside_a_slow_one_and_then_holds_them(
 
 
 @pytest.mark.parametrize("event", ["stop under overlap", "disabled shard"])
+@pytest.mark.long
 def test_requests_beyond_the_drain_time_finish_if_no_move_waits_for_them(
     shared: DevMesh, tmp_path: Path, stack: ExitStack, event: str
 ) -> None:
@@ -292,6 +294,7 @@ def test_requests_beyond_the_drain_time_finish_if_no_move_waits_for_them(
     assert "Traceback" not in owner.log.read_text() and "ERROR" not in owner.log.read_text()
 
 
+@pytest.mark.long
 def test_status_tells_of_a_shutdown_that_could_not_save(shared: DevMesh, tmp_path: Path, stack: ExitStack) -> None:
     service = Service(shared, tmp_path, stack, 4)
     server = service.start(UVICORN, "asgi_late_app:app", UNSAVED="1")
@@ -309,6 +312,7 @@ def start_late_savers(service: Service, count: int) -> list[Server]:
     return sorted(servers, key=lambda server: server.process.pid != pid)
 
 
+@pytest.mark.long
 def test_stops_finish_running_calls_and_save_before_the_successor_loads(
     shared: DevMesh, tmp_path: Path, stack: ExitStack
 ) -> None:
@@ -333,6 +337,7 @@ def test_stops_finish_running_calls_and_save_before_the_successor_loads(
     assert not [server for server in servers if "ERROR" in server.log.read_text()]
 
 
+@pytest.mark.long
 def test_long_poll_is_cancelled_or_cut_but_a_request_without_a_client_cancels_the_move(
     shared: DevMesh, tmp_path: Path, stack: ExitStack
 ) -> None:
@@ -434,6 +439,7 @@ def test_joining_in_the_gunicorn_master_logs_an_error(shared: DevMesh, tmp_path:
     assert "joining while gunicorn preloads" in service.start(PRELOAD, "early:app").failure()
 
 
+@pytest.mark.long
 def test_worker_without_a_free_port_fails_the_boot(shared: DevMesh, tmp_path: Path, stack: ExitStack) -> None:
     port = stack.enter_context(socket.create_server(("127.0.0.1", 0))).getsockname()[1]
     server = Service(shared, tmp_path, stack, 1).start(PRELOAD, ADVERTISE=f"127.0.0.1:{port}")

@@ -182,6 +182,7 @@ async def test_move_cuts_a_stream_and_waits_for_its_cleanup(
 @pytest.mark.parametrize("is_stop", [False, True])
 @pytest.mark.parametrize("call", ["GET /text/csv", "POST /text/event-stream", "POST /upload"])
 @virtual
+@pytest.mark.long
 async def test_transfer_that_began_during_a_move_stalls_others_for_one_second(
     wire: FakeWire, call: str, is_stop: bool
 ) -> None:
@@ -268,6 +269,7 @@ async def test_open_streams_and_their_messages_are_load(wire: FakeWire) -> None:
 
 
 @virtual
+@pytest.mark.long
 async def test_heartbeats_report_errors_latency_and_backlog(wire: FakeWire) -> None:
     async with working(wire, ranged(0, 0, LAST)) as worker:
         for _ in range(5):
@@ -321,6 +323,7 @@ async def test_move_after_a_split_waits_only_for_its_own_keys(wire: FakeWire) ->
 @pytest.mark.parametrize("has_listener", [False, True])
 @pytest.mark.parametrize("is_last_peer", [False, True])
 @virtual
+@pytest.mark.long
 async def test_stop_with_a_request_of_25_seconds_is_clean(
     wire: FakeWire, is_last_peer: bool, has_listener: bool
 ) -> None:
@@ -384,6 +387,7 @@ async def test_stop_under_overlap_keeps_the_lease_until_slow_requests_have_finis
 @pytest.mark.parametrize(("seconds", "stop_within"), [(15, 25), (32, 35)])
 @pytest.mark.parametrize("call", SLOW_CALLS)
 @virtual
+@pytest.mark.long
 async def test_stop_under_continuous_load_cuts_no_admitted_request_and_leaves(
     wire: FakeWire, call: str, seconds: int, stop_within: int, has_listener: bool, hand_off: str
 ) -> None:
@@ -512,6 +516,7 @@ async def test_move_after_a_new_epoch_waits_for_the_requests_of_the_old_one(wire
 
 @pytest.mark.parametrize("seed", range(3))
 @virtual
+@pytest.mark.long
 async def test_twenty_nested_requests_a_second_cannot_keep_a_shard_from_moving(wire: FakeWire, seed: int) -> None:
     random = Random(seed)
     calls = []

@@ -159,6 +159,7 @@ def test_worker_without_the_forwarding_key_does_not_start(
     asyncio.run(main())
 
 
+@pytest.mark.long
 def test_only_a_request_that_was_held_waits_for_an_overloaded_owner(service: str) -> None:
     overloaded = [web.Response(status=503, headers={"Mesh-Refused": "overloaded"}) for _ in range(2)]
     responses = [refusal(), overloaded[0], refusal(), overloaded[1], web.Response()]
@@ -170,6 +171,7 @@ def test_only_a_request_that_was_held_waits_for_an_overloaded_owner(service: str
     asyncio.run(main())
 
 
+@pytest.mark.long
 def test_idle_timeout_ends_neither_a_slow_upload_nor_a_quiet_stream(service: str) -> None:
     async def owner(request: web.BaseRequest) -> web.StreamResponse:
         if request.method == "OPTIONS":
@@ -186,6 +188,7 @@ def test_idle_timeout_ends_neither_a_slow_upload_nor_a_quiet_stream(service: str
     asyncio.run(main())
 
 
+@pytest.mark.long
 def test_slow_client_gets_all_that_a_lost_owner_has_sent(service: str, monkeypatch: pytest.MonkeyPatch) -> None:
     """The owner sends a part, and responds to no probe after the first. A third probe shows that the second has failed."""
     monkeypatch.setattr("meshkit.asgi._relay.Relay._has_left", lambda *_: True)

@@ -135,6 +135,7 @@ def test_response_arrives_whole_and_leaves_the_connection_usable(
     ],
     ids=str,
 )
+@pytest.mark.long
 def test_response_that_breaks_off_does_not_look_complete(owner: Owner, body: bytes, header: str) -> None:
     owner.script = script(200, body, header)
     with suppress(IncompleteRead):
@@ -187,6 +188,7 @@ def test_chunked_response_of_the_application_loses_its_wrong_length(pair: Pair) 
         assert (reply.status, reply.body, reply.headers["Content-Length"]) == (200, BODY, None)
 
 
+@pytest.mark.long
 def test_thousands_of_exchanges_share_one_connection_on_each_side_of_a_forwarding_worker(pair: Pair) -> None:
     with closing(HTTPConnection(pair.other, timeout=PATIENCE)) as connection:
         connection.connect()

@@ -77,6 +77,7 @@ def headers_seen(address: str, headers: dict[str, str]) -> dict[str, str]:
         return dict(reply_of(connection).json()["headers"])
 
 
+@pytest.mark.long
 def test_scheme_host_and_client_survive_forwarding(pair: Pair) -> None:
     """uvicorn trusts the proxy headers of 127.0.0.1 only."""
     claimed = {"X-Forwarded-Proto": "https", "X-Forwarded-For": "192.0.2.7"}
@@ -151,6 +152,7 @@ def test_wrong_receiver_refuses_a_small_body_and_passes_a_large_one_on(pair: Pai
     assert (seen["url"], seen["client"]) == ("https://inner.example/digest/a", ["192.0.2.7", 1])
 
 
+@pytest.mark.long
 def test_paused_and_numerous_clients_delay_no_other_and_need_little_memory(pair: Pair, stack: ExitStack) -> None:
     status = Path(f"/proc/{call(pair.other, 'OPTIONS /', *PREFLIGHT).json()}/status")
 
@@ -168,6 +170,7 @@ def test_paused_and_numerous_clients_delay_no_other_and_need_little_memory(pair:
     assert peak_megabytes() - before < 50
 
 
+@pytest.mark.long
 def test_forwarded_work_ends_once_the_key_leaves_a_frozen_owner(
     shared: DevMesh, tmp_path: Path, stack: ExitStack
 ) -> None:
@@ -202,6 +205,7 @@ def start_mesh(service: Service, programs: Path, command: str, *arguments: str) 
     return address
 
 
+@pytest.mark.long
 def test_stop_fails_no_upload_or_preflight(shared: DevMesh, tmp_path: Path, stack: ExitStack) -> None:
     service = Service(shared, tmp_path, stack, 1)
     leaving, staying = start_late_savers(service, 2)

@@ -160,6 +160,7 @@ async def call(app: App, scope: Scope, receive: Receive = stall) -> Message:
     return sent.get_nowait()
 
 
+@pytest.mark.long
 def test_set_up_that_cannot_work_fails_the_startup(service: str) -> None:
     inner = FastAPI()
     inner.add_middleware(Middleware, service, key="path:1", advertise="127.0.0.1")
@@ -199,6 +200,7 @@ def test_request_gets_503_after_the_hold_time_or_above_the_limit(
 
 
 @pytest.mark.parametrize(("has_listener", "is_named"), [(False, False), (True, False), (True, True)])
+@pytest.mark.long
 def test_peer_names_its_namespace_unless_its_listener_may_serve_others(
     service: str, has_listener: bool, is_named: bool
 ) -> None:
@@ -238,6 +240,7 @@ def test_only_requests_without_a_key_bypass_routing(service: str) -> None:
     asyncio.run(main())
 
 
+@pytest.mark.long
 def test_stalled_client_neither_blocks_a_stop_nor_waits_forever(mesh: DevMesh, service: str) -> None:
     async def main() -> None:
         async with started(owner := wrap(service, drain=0.1, listener_timeout=2, hold=PATIENCE)):

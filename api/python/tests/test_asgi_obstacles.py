@@ -43,6 +43,7 @@ def heartbeats(monkeypatch: pytest.MonkeyPatch) -> Heartbeats:
     return accepted
 
 
+@pytest.mark.long
 def test_unreachable_owner_is_named_counted_and_logged_once(
     service: str, heartbeats: Heartbeats, caplog: pytest.LogCaptureFixture
 ) -> None:
@@ -75,6 +76,7 @@ def test_requests_without_a_key_are_counted_apart_and_logged_once(
     assert 1 <= caplog.text.count("it has no key in") <= 3
 
 
+@pytest.mark.long
 def test_lost_lease_is_named_by_the_owner_and_by_a_forwarding_peer(service: str, heartbeats: Heartbeats) -> None:
     async def main() -> None:
         async with started(owner := wrap(service, lease=2, hold=0.05)):
@@ -91,6 +93,7 @@ def test_lost_lease_is_named_by_the_owner_and_by_a_forwarding_peer(service: str,
     asyncio.run(main())
 
 
+@pytest.mark.long
 def test_client_that_gives_up_on_a_hung_handler_counts_and_the_handler_blocks_a_move(
     service: str, heartbeats: Heartbeats
 ) -> None:

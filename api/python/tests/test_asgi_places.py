@@ -32,12 +32,14 @@ def key_in(body: str) -> bytes | None:
     return find_key("json:/id", scope_of("/"), body.encode())
 
 
+@pytest.mark.long
 def test_deep_nesting_beside_the_key_is_accepted_as_by_the_agent() -> None:
     assert key_in('{"x":' + "[" * 32_000 + "]" * 32_000 + ',"id":"a"}') == b"a"
     assert key_in('{"x":' * 10_000 + "1" + "}" * 10_000) is None
 
 
 @pytest.mark.parametrize("unit", ["[", '{"a":', '"', '"\\', '\\"', " ", "1", "-", "[1,"])
+@pytest.mark.long
 def test_long_invalid_body_is_refused_quickly(unit: str) -> None:
     began = process_time()
     with pytest.raises(HttpError, match="not one JSON value"):
@@ -52,6 +54,7 @@ def test_only_values_on_the_way_to_the_key_are_decoded() -> None:
             key_in(body)
 
 
+@pytest.mark.long
 def test_parser_accepts_the_same_texts_as_the_standard_library() -> None:
     random = Random(1)
     pieces = [*'[[]]{}{}::,,"\\ \n\f-.e01', '"a"', '"a":', '"\\n"', "null", "true", "[]", "{}"]

@@ -6,6 +6,8 @@ from collections import Counter
 from dataclasses import dataclass
 from random import Random
 
+import pytest
+
 from meshkit import Claim, Shard, Token
 from meshkit.asgi._work import Cause, Drain, Kind, Limits, Measure, Phase, Work, WorkTable
 
@@ -154,6 +156,7 @@ class World:
             self.random.choices(events, [20, 20, 8, 2, 0.5, 2])[0]()
 
 
+@pytest.mark.long
 def test_keys_are_released_only_when_idle_and_never_run_under_two_tokens() -> None:
     seen = Counter[str]()
     for seed in range(SEEDS):

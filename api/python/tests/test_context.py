@@ -23,6 +23,7 @@ VARIABLES = (
 )
 
 
+@pytest.mark.long
 def test_accepts_the_same_variables_as_mesh() -> None:
     cases = [{name: value} for name, values in VALUES.items() for value in values.split("|")]
     differences = []

@@ -10,6 +10,7 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
+import pytest
 from devmesh import PATIENCE, DevMesh, wait_for
 from test_asgi import HOP, UVICORN, Service, call
 
@@ -64,6 +65,7 @@ def resize_at_random(admin: Client, name: str, random: Random) -> None:
         admin.split_shard(v1.SplitShardRequest(namespace=name, shard=shard.shard, key=random.choice([*keys[:1], ""])))
 
 
+@pytest.mark.long
 def test_splits_and_merges_under_traffic_lose_no_entry_and_fail_no_call(mesh: DevMesh) -> None:
     name, done = f"s{os.urandom(4).hex()}", threading.Event()
     servers = {f"{name}-{port}": Counters() for port in (1, 2)}
@@ -111,6 +113,7 @@ def test_splits_and_merges_under_traffic_lose_no_entry_and_fail_no_call(mesh: De
         assert [counters.stops for counters in servers.values()] == [[], []]
 
 
+@pytest.mark.long
 def test_hot_key_is_isolated_and_read_from_readers_through_the_middleware(tmp_path: Path) -> None:
     done, hot = threading.Event(), f"{key_hash('hot'):016x}"
 

@@ -42,6 +42,7 @@ def install(folder: Path, *requirements: str | Path) -> Path:
     return python
 
 
+@pytest.mark.long
 def test_wheel_built_from_the_sdist_works_beside_googleapis(mesh: DevMesh, checkout: Path, tmp_path: Path) -> None:
     run(sys.executable, "-m", "build", "--no-isolation", checkout / "api/python", "-o", tmp_path)
     version = re.findall(r'(?m)^version = "(.*)"', (ROOT / "Cargo.toml").read_text())[0]
@@ -54,6 +55,7 @@ def test_wheel_built_from_the_sdist_works_beside_googleapis(mesh: DevMesh, check
     assert run(python, "-c", program, env=os.environ | {"MESH_CONTEXT": str(mesh.context)}) == "dev-1\n"
 
 
+@pytest.mark.long
 def test_installs_from_a_git_url(mesh: DevMesh, checkout: Path, tmp_path: Path) -> None:
     python = install(tmp_path / "env", f"git+{checkout.as_uri()}#subdirectory=api/python")
     assert run(python, "-c", USE, env=os.environ | {"MESH_CONTEXT": str(mesh.context)}) == "dev-1\n"

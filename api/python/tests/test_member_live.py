@@ -128,6 +128,7 @@ def test_next_owner_starts_only_after_the_last_request_of_the_old_one(service: D
     assert len(running_at_start) >= 4 and not any(running_at_start)
 
 
+@pytest.mark.long
 def test_documented_plain_grpc_peer_receives_and_gives_up_a_shard(service: DevMesh, tmp_path: Path) -> None:
     page = (ROOT / "docs/reference/peer-protocol.md").read_text("utf-8")
     (program,), (commands,) = (re.findall(f"```{kind}\n(.*?)```", page, re.DOTALL) for kind in ("python", "sh"))
@@ -173,6 +174,7 @@ with Member("orders", endpoint="127.0.0.1:9004", context=sys.argv[1], timeout=90
 """
 
 
+@pytest.mark.long
 def test_process_stopped_beyond_its_lease_claims_nothing_and_rejoins(tmp_path: Path) -> None:
     log = tmp_path / "member.log"
     with DevMesh(tmp_path, "--service", "orders", "--shards", "1") as mesh, Client(mesh.context) as admin:

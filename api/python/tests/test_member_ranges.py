@@ -236,6 +236,7 @@ def serve(member: aio.Member, key: str, cost: float, *, read: bool = False) -> N
 
 
 @virtual
+@pytest.mark.long
 async def test_heartbeats_carry_load_by_range_and_equal_octiles_reveal_a_hot_key(wire: FakeWire) -> None:
     wire.put(LEFT, ranged(2, HALF, LAST, 9, owner="b", readers=["a"]))
     cold = [key for key in map(str, range(4000)) if key_hash(key) < HALF][:1400]
@@ -272,6 +273,7 @@ async def test_owner_of_an_elastic_shard_reports_before_its_first_cost(wire: Fak
 
 @pytest.mark.parametrize("namespace", ["orders", "n" * 63])
 @virtual
+@pytest.mark.long
 async def test_report_and_samples_stay_bounded_for_any_number_of_keys(wire: FakeWire, namespace: str) -> None:
     width = 2**64 // 128
     wire.put(*(ranged(at, at * width, (at + 1) * width - 1, 2**50, namespace=namespace) for at in range(128)))

@@ -105,6 +105,7 @@ def test_exception_in_a_thread_reaches_wait(wire: FakeWire) -> None:
     assert isinstance(raised.value.__cause__, SystemExit)
 
 
+@pytest.mark.long
 def test_hung_threads_are_bounded_and_abandon_waits_for_them(wire: FakeWire) -> None:
     release, events = threading.Event(), list[str]()
 
@@ -169,5 +170,6 @@ member.wait()
         pytest.param("listener.stop = lambda _: threading.Event().wait(); join(stop_within=0.1)", [], id="stop hangs"),
     ],
 )
+@pytest.mark.long
 def test_process_exits_and_leaves_only_after_its_stop_callbacks(ending: str, output: list[str]) -> None:
     assert run(sys.executable, "-c", PROGRAM + ending, cwd=Path(__file__).parent).split() == output

@@ -103,6 +103,7 @@ def test_router_agrees_with_the_node_and_restarts_from_its_cache_with_mtls(tmp_p
             wait_for(lambda: router.owner("key") == before._replace(endpoints=("moved:80",), believed=False))
 
 
+@pytest.mark.long
 def test_router_only_believes_a_node_without_a_leader(tmp_path: Path) -> None:
     with DevMesh(tmp_path, "--nodes", "3") as mesh:
         with Client(mesh.context) as client:

@@ -4,6 +4,7 @@ from collections import Counter
 from random import Random
 from time import monotonic
 
+import pytest
 from devmesh import wait_for
 from fake_node import FakeNode, begun, retryable, shard, snapshot
 
@@ -37,6 +38,7 @@ class Fixture:
         return self.nodes.better(Role.ROUTER, VOTERS[0])
 
 
+@pytest.mark.long
 def test_routers_spread_evenly_and_a_new_node_takes_only_its_share() -> None:
     counts: Counter[str | None] = Counter()
     moved = 0

@@ -55,6 +55,7 @@ def serve_map(node: FakeNode) -> None:
         node.reply("WatchShards", begun(), snapshot(5, shard("a")))
 
 
+@pytest.mark.long
 def test_exit_without_close_is_clean_and_writes_the_cache(node: FakeNode, tmp_path: Path) -> None:
     serve_map(node)
     program = f"r = Router.connect('orders', cache={str(tmp_path / 'map')!r}); w = Client().watch_shards(); next(w)"
@@ -64,11 +65,13 @@ def test_exit_without_close_is_clean_and_writes_the_cache(node: FakeNode, tmp_pa
     assert cache.load(tmp_path / "map", "orders").revision == 5
 
 
+@pytest.mark.long
 def test_ctrl_c_interrupts_a_blocking_call(node: FakeNode) -> None:
     code, _, errors = play(node, "Router.connect('orders', timeout=3600)", interrupt=True)
     assert (code, errors.count("Traceback")) == (-signal.SIGINT, 1), errors
 
 
+@pytest.mark.long
 def test_fork_works_before_connecting_and_fails_clearly_after(node: FakeNode) -> None:
     serve_map(node)
     code, output, errors = play(node, FORKS)
@@ -154,6 +157,7 @@ def test_import_and_connection_change_no_setting_of_the_process(node: FakeNode) 
 
 
 @pytest.mark.parametrize("use", ["", "Router.connect('orders').close()"])
+@pytest.mark.long
 def test_own_grpc_code_of_the_program_works_after_a_fork(node: FakeNode, use: str) -> None:
     serve_map(node)
     code, output, errors = play(node, use + OWN_GRPC)
@@ -161,5 +165,6 @@ def test_own_grpc_code_of_the_program_works_after_a_fork(node: FakeNode, use: st
 
 
 @pytest.mark.usefixtures("default_grpc")
+@pytest.mark.long
 def test_children_of_a_connected_process_do_not_crash(mesh: DevMesh) -> None:
     assert run(sys.executable, "-c", MANY_CHILDREN, mesh.context) == "{0}\n"

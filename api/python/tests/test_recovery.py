@@ -112,6 +112,7 @@ def service(shared: DevMesh, tmp_path: Path) -> Iterator[Service]:
 
 
 @pytest.mark.parametrize("sentinel", ["its own", "mesh"])
+@pytest.mark.long
 def test_sentinel_reports_most_of_a_service_killed_at_once(service: Service, sentinel: str) -> None:
     if sentinel == "mesh":
         service.spawn(PROGRAMS / "mesh", "sentinel")
@@ -152,6 +153,7 @@ print(LEASE_CLOCK is time.monotonic, flush=True)
 
 
 @pytest.mark.parametrize("has_sentinel", [True, False])
+@pytest.mark.long
 def test_successor_keeps_the_shards_under_higher_tokens(service: Service, has_sentinel: bool) -> None:
     if not has_sentinel:
         # Peers take this lock for that of a running sentinel.
@@ -173,6 +175,7 @@ def test_successor_keeps_the_shards_under_higher_tokens(service: Service, has_se
     assert "its process has exited" in service.history("a")
 
 
+@pytest.mark.long
 def test_shards_move_once_the_restart_wait_is_over(service: Service) -> None:
     service.create(8)
     first = service.start("a", restart_wait=1)
@@ -182,6 +185,7 @@ def test_shards_move_once_the_restart_wait_is_over(service: Service) -> None:
     service.wait_for_owners("b")
 
 
+@pytest.mark.long
 def test_frozen_process_and_a_copy_of_its_file_prove_nothing(service: Service) -> None:
     service.create(8)
     frozen = service.start("a", lease=3)
@@ -197,6 +201,7 @@ def test_frozen_process_and_a_copy_of_its_file_prove_nothing(service: Service) -
     assert proof.exists() and "peers.leave" not in service.history("a")
 
 
+@pytest.mark.long
 def test_shard_that_crashes_its_owners_waits_and_is_named(service: Service) -> None:
     service.create(8)
     first = service.start("a")
@@ -210,6 +215,7 @@ def test_shard_that_crashes_its_owners_waits_and_is_named(service: Service) -> N
     assert sum(process.poll() is None for process in others) == 2
 
 
+@pytest.mark.long
 def test_slow_start_ends_no_peer_and_its_shard_is_served_in_the_end(service: Service) -> None:
     service.create(9)
     is_loaded = threading.Event()
@@ -235,6 +241,7 @@ def test_slow_start_ends_no_peer_and_its_shard_is_served_in_the_end(service: Ser
 
 
 @pytest.mark.parametrize("form", ["with", "bare"])
+@pytest.mark.long
 def test_uncaught_exception_engages_the_crash_brake(service: Service, form: str) -> None:
     service.create(1)
     job, name = service.folder / "job", service.name
@@ -246,6 +253,7 @@ def test_uncaught_exception_engages_the_crash_brake(service: Service, form: str)
     assert sum(worker.poll() is None for worker in workers) == 1
 
 
+@pytest.mark.long
 def test_shard_that_cannot_start_harms_no_other_and_is_named(service: Service) -> None:
     tried: set[str] = set()
     broken = {5}
@@ -267,6 +275,7 @@ def test_shard_that_cannot_start_harms_no_other_and_is_named(service: Service) -
 
 
 @pytest.mark.parametrize("method", ["prepare", "stop"])
+@pytest.mark.long
 def test_shard_that_cannot_move_is_served_and_delays_no_other(service: Service, method: str) -> None:
     broken = {0}
 
@@ -314,6 +323,7 @@ def test_live_peers_with_one_endpoint_are_named(service: Service) -> None:
     service.wait_for_finding("ENDPOINT_SHARED", "are both at")
 
 
+@pytest.mark.long
 def test_fenced_sample_writes_through_an_outage_and_a_second_owner_loses_no_count(tmp_path: Path) -> None:
     def increment(process: subprocess.Popen[str]) -> int | None:
         assert process.stdin and process.stdout
@@ -343,6 +353,7 @@ def test_fenced_sample_writes_through_an_outage_and_a_second_owner_loses_no_coun
     assert counts == list(range(1, len(counts) + 1))
 
 
+@pytest.mark.long
 def test_copies_spread_again_after_a_zone_returns(service: Service) -> None:
     def count_spread() -> int:
         return sum(len({peer[-2] for peer in (shard.owner, *shard.replicas)}) == 2 for shard in service.shards())
@@ -357,6 +368,7 @@ def test_copies_spread_again_after_a_zone_returns(service: Service) -> None:
     wait_for(lambda: count_spread() == 12)
 
 
+@pytest.mark.long
 def test_paused_plan_delays_no_other_service_and_names_who_moved_its_shard(service: Service, tmp_path: Path) -> None:
     def plans() -> list[v1.RebalancePlan]:
         heads = service.admin.iter_rebalance_plans()

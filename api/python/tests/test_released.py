@@ -126,6 +126,7 @@ def test_released_member_serves_and_trades_a_shard_with_todays(released: Path, t
 
 
 @pytest.mark.parametrize("old_part", ["member", "sentinel"])
+@pytest.mark.long
 def test_exit_proof_works_between_the_release_and_today(
     released: Path, mesh: DevMesh, tmp_path: Path, old_part: str
 ) -> None:

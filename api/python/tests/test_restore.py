@@ -9,6 +9,7 @@ from devmesh import PATIENCE, DevMesh, wait_for
 from meshkit import Member, NoOwner, Router, Token
 
 
+@pytest.mark.long
 def test_tokens_rise_if_one_backup_is_restored_twice(tmp_path: Path, caplog: pytest.LogCaptureFixture) -> None:
     with DevMesh(tmp_path, "--service", "orders", "--shards", "1") as mesh:
         mesh.cli("config", "set", "presence.lease=3s", "presence.suspect_after=2s", "presence.drift=200ms", "--yes")

@@ -28,6 +28,7 @@ def wait_for_owner(router: Router, peer: str) -> None:
     wait_for(is_routed)
 
 
+@pytest.mark.long
 def test_routers_and_peers_outlive_the_replacement_of_all_nodes(tmp_path: Path) -> None:
     with DevMesh(tmp_path, "--nodes", "3", "--service", "orders", "--shards", "1") as mesh, ExitStack() as stack:
         context = Context.load(mesh.data_dir / "orders.toml")
@@ -73,6 +74,7 @@ def short_lived_context(mesh: DevMesh) -> Context:
     return replace(Context.load(mesh.data_dir / "orders.toml"), token_file=file)
 
 
+@pytest.mark.long
 def test_router_outlives_its_token_only_beside_a_peer(tmp_path: Path) -> None:
     with DevMesh(tmp_path, "--service", "orders", "--shards", "1") as mesh, ExitStack() as stack:
         context = short_lived_context(mesh)
@@ -124,6 +126,7 @@ def test_only_the_time_in_which_the_mesh_is_there_makes_a_router_stuck(
         assert router.stuck is None
 
 
+@pytest.mark.long
 def test_worker_whose_router_is_stuck_is_not_ready_and_the_status_names_it(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
