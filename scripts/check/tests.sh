@@ -11,9 +11,9 @@ UPGRADE_TESTS=release::upgrade::
 
 # Prints the number of tests that a step runs at once. Steps run in two lanes, so that makes two tests for each core.
 test_threads() {
-    local lanes=1
-    [[ $is_parallel == no ]] || lanes=2
-    echo "${MESHKIT_TEST_THREADS:-$((2 * $(nproc) / lanes))}"
+    local lane_count=1
+    [[ $is_parallel == no ]] || lane_count=2
+    echo "${MESHKIT_TEST_THREADS:-$((2 * $(nproc) / lane_count))}"
 }
 
 # Succeeds if the running step has the tests that a quick step leaves to the long run.
