@@ -1,6 +1,7 @@
 """No client's request goes to a program that only has the address of the key's owner."""
 
 import threading
+from collections import Counter
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
@@ -18,18 +19,21 @@ AS_A_PEER = (421, REFUSED | {"Mesh-Hop": "2"})
 
 
 @contextmanager
-def listening(port: int, status: int, headers: dict[str, str]) -> Iterator[set[str]]:
-    """Gives this response to a probe, and 200 to a POST. Yields the methods of the requests that have arrived."""
-    methods = set()
+def listening(port: int, status: int, headers: dict[str, str], protocol: str = "HTTP/1.0") -> Iterator[Counter[str]]:
+    """Gives this response to a probe, and 200 to a POST. Yields the number of requests of each method."""
+    methods = Counter[str]()
 
     class Handler(BaseHTTPRequestHandler):
+        protocol_version = protocol
+
         def reply(self, status: int, headers: dict[str, str]) -> None:
-            methods.add(self.command)
+            methods[self.command] += 1
             self.rfile.read(int(self.headers["Content-Length"] or 0))
             self.send_response(status)
-            for name, value in (headers | {"Content-Length": "0"}).items():
+            for name, value in (headers | {"Content-Length": "4"}).items():
                 self.send_header(name, value)
             self.end_headers()
+            self.wfile.write(b"body")
 
         def do_OPTIONS(self) -> None:
             self.reply(status, headers)
@@ -61,7 +65,7 @@ def test_stranger_gets_only_probes_and_a_peer_that_follows_it_is_reached_at_once
     for status, headers in [(200, {}), (404, {}), (421, REFUSED), (200, AS_A_PEER[1])]:
         with listening(port, status, headers) as methods:
             reply = request(proxy.port, "/echo/k", b"secret")
-        assert methods == {"OPTIONS"}, status
+        assert set(methods) == {"OPTIONS"}, status
         assert (reply.status, reply.headers["mesh-cause"]) == (503, "unreachable")
         assert f"no peer responds at {HOST}:{port}: it answers a probe with {status}".encode() in reply.body
 
@@ -69,16 +73,26 @@ def test_stranger_gets_only_probes_and_a_peer_that_follows_it_is_reached_at_once
         assert request(proxy.port, "/echo/k", b"secret").status == 200
 
 
-def test_address_is_probed_again_after_its_peer_has_closed_it(service: Service) -> None:
+def test_stranger_that_takes_the_address_of_a_killed_peer_between_two_requests_gets_only_probes(
+    service: Service,
+) -> None:
     port = free_port()
     proxy = proxy_for_owner_at(service, port)
     with listening(port, *AS_A_PEER):
         assert request(proxy.port, "/echo/k", b"secret").status == 200
-    assert request(proxy.port, "/echo/k", b"secret").status == 503
 
     with listening(port, 200, {}) as methods:
         assert request(proxy.port, "/echo/k", b"secret").status == 503
-    assert methods == {"OPTIONS"}
+    assert set(methods) == {"OPTIONS"}
+
+
+def test_peer_that_stays_connected_is_not_probed_for_each_request(service: Service) -> None:
+    port = free_port()
+    proxy = proxy_for_owner_at(service, port)
+    with listening(port, *AS_A_PEER, protocol="HTTP/1.1") as methods:
+        assert {request(proxy.port, "/echo/k", b"secret").status for _ in range(20)} == {200}
+    # A pause of a second between two requests closes the idle connection.
+    assert methods["OPTIONS"] < methods["POST"] / 2
 
 
 @pytest.mark.long

@@ -19,6 +19,7 @@ use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
 
 use super::{
+    contact::{Contact, Contacts},
     empty_data::EmptyData,
     framing, headers,
     http2::{self, Connections, Download, Seat},
@@ -73,6 +74,7 @@ pub(crate) struct Client {
     connect_timeout: Duration,
     /// True if the servers are peers, which send nothing beyond a response's end.
     is_for_peers: bool,
+    contacts: Contacts,
     idle: Arc<Pool<http1::SendRequest<Attempt>>>,
     /// For the HTTP/2 calls whose request is complete.
     shared: Connections,
@@ -98,6 +100,7 @@ impl Client {
             take: Socket::outgoing,
             connect_timeout: CONNECT_TIMEOUT,
             is_for_peers: false,
+            contacts: Contacts::default(),
             idle: Pool::new(),
             shared: Connections::new(SHARED_CALLS_MAX),
             single: Connections::new(1),
@@ -116,6 +119,11 @@ impl Client {
             is_for_peers: true,
             ..Self::plain()
         }))
+    }
+
+    /// Returns the contact that the open connections to an address belong to.
+    pub fn contact_with(&self, address: &str) -> Contact {
+        self.contacts.with(address)
     }
 
     /// Sends a request to `host:port`, in the head's HTTP version. Rare steps are boxed, to keep this future small.
@@ -178,7 +186,7 @@ impl Client {
         let stream = TokioIo::new(self.connect(address, "http/1.1").await?);
         let handshake = http1::Builder::new().max_buf_size(BUFFER_BYTES_MAX).handshake(stream);
         let (sender, connection) = handshake.await.map_err(|error| SendError::not_sent(address, &error))?;
-        tokio::spawn(connection.with_upgrades());
+        self.contacts.spawn_connection(address, connection.with_upgrades());
         Ok(sender)
     }
 
@@ -206,7 +214,8 @@ impl Client {
     }
 
     async fn connect_http2(&self, address: &str, connections: &Connections) -> Result<Seat, SendError> {
-        let seat = connections.open(address, self.connect(address, "h2").await?).await;
+        let stream = self.connect(address, "h2").await?;
+        let seat = connections.open(address, stream, &self.contacts).await;
         seat.map_err(|error| SendError::not_sent(address, &error))
     }
 

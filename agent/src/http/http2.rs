@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::task::AbortOnDropHandle;
 
-use super::{BoxError, pool::Pool, replay::Attempt};
+use super::{BoxError, contact::Contacts, pool::Pool, replay::Attempt};
 
 /// The data that one paused stream keeps in memory, on each of its connections.
 pub(super) const STREAM_BYTES_MAX: u32 = 128 * 1024;
@@ -82,6 +82,7 @@ impl Connections {
         &self,
         address: &str,
         stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+        contacts: &Contacts,
     ) -> Result<Seat, h2::Error> {
         let handshake = Builder::new()
             .enable_push(false)
@@ -94,7 +95,7 @@ impl Connections {
             .max_local_error_reset_streams(None)
             .handshake(stream);
         let (sender, connection) = handshake.await?;
-        tokio::spawn(connection);
+        contacts.spawn_connection(address, connection);
         Ok(self.seat_on(Arc::new(Connection {
             address: address.to_owned(),
             state: Mutex::new(State {

@@ -2,6 +2,7 @@
 
 mod abort;
 pub(crate) mod client;
+pub(crate) mod contact;
 mod empty_data;
 mod frames;
 pub(crate) mod framing;

@@ -121,7 +121,7 @@ impl Relay {
                 return Err(Failure::Broken(Cause::Unreachable.with(detail)));
             }
         };
-        if matches!(response, Err(SendError::NotSent(_))) {
+        if matches!(response, Err(SendError::NotSent(_) | SendError::Broken(_))) {
             self.peers.forget(endpoint);
         }
         let mut response = response.map_err(|error| Failure::of(error, Cause::Unreachable))?;

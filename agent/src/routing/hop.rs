@@ -2,12 +2,14 @@
 //!
 //! The shard map names a dead owner until its lease has ended, and another program may have its address by then. So a
 //! client's request goes to an endpoint only after that has refused a probe in the way that only a peer does.
+//! That answer counts only while a connection to the endpoint stays open.
 
 use std::{collections::BTreeMap, sync::Arc, time::Duration};
 
 use api_client::{Route, peer::RequestEnd};
 use futures::future::{BoxFuture, FutureExt as _, Shared};
 use http::{HeaderValue, Method, Request, Response, StatusCode, Uri, Version, header::HOST, request::Parts};
+use http_body_util::{BodyExt as _, Limited};
 use parking_lot::Mutex;
 use tokio::{
     runtime::Handle,
@@ -22,6 +24,7 @@ use super::{
 use crate::{
     http::{
         client::{CONNECT_TIMEOUT, Client},
+        contact::Contact,
         headers,
         replay::{Attempt, Upload},
         reply::{self, Body},
@@ -33,16 +36,16 @@ const ONE: HeaderValue = HeaderValue::from_static("1");
 const TWO: HeaderValue = HeaderValue::from_static("2");
 const VERSION_SUFFIX: &str = ";2";
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
+const PROBE_BODY_BYTES_MAX: usize = 4_096;
 pub(super) const PROBE_EVERY: Duration = Duration::from_secs(1);
-/// The time for which requests rely on a peer's response to a probe, unless a connection fails first.
-const PEER_KNOWN_FOR: Duration = Duration::from_secs(3_600);
 /// The longest wait for the end of a body whose sender might be able to repeat it.
 const READ_AHEAD_MAX: Duration = Duration::from_millis(100);
 const DETAIL_CHARS_MAX: usize = 400;
 
 #[derive(Clone)]
 enum ProbeResult {
-    Peer,
+    /// A peer has the endpoint for as long as this contact lasts.
+    Peer(Contact),
     /// The endpoint takes no connection, or another program responds there. The peer may still finish its requests.
     NoPeer(String),
     Silent,
@@ -87,13 +90,13 @@ impl Hop {
 }
 
 impl ProbeResult {
-    fn of_response<B>(endpoint: &str, response: &Response<B>) -> Self {
+    fn of_response<B>(endpoint: &str, response: &Response<B>, contact: Contact) -> Self {
         let (status, fields) = (response.status(), response.headers());
         let is_refusal = status == StatusCode::MISDIRECTED_REQUEST
             && fields.contains_key(headers::REFUSED)
             && fields.get(headers::HOP).is_some_and(|version| version == TWO);
         match status.as_u16() {
-            _ if is_refusal => Self::Peer,
+            _ if is_refusal => Self::Peer(contact),
             // A sidecar has answered in the peer's place.
             502..=504 => Self::NoPeer(format!("the peer at {endpoint} cannot be reached: {status}")),
             _ => Self::NoPeer(format!(
@@ -105,7 +108,7 @@ impl ProbeResult {
     /// Returns the reason why no request may go to the endpoint.
     fn into_failure(self, endpoint: &str) -> Option<String> {
         match self {
-            Self::Peer => None,
+            Self::Peer(_) => None,
             Self::NoPeer(why) => Some(why),
             Self::Silent => Some(format!("the peer at {endpoint} does not respond")),
         }
@@ -114,8 +117,8 @@ impl ProbeResult {
     /// Returns the time for which requests rely on it.
     fn lifetime(&self) -> Duration {
         match self {
-            Self::Peer => PEER_KNOWN_FOR,
-            Self::NoPeer(_) | Self::Silent => Duration::ZERO,
+            Self::Peer(contact) if contact.lasts() => Duration::MAX,
+            Self::Peer(_) | Self::NoPeer(_) | Self::Silent => Duration::ZERO,
         }
     }
 }
@@ -222,7 +225,7 @@ impl Peers {
         }
     }
 
-    /// Makes the next request to an endpoint wait for a probe. A peer that has closed its port may leave it to a stranger.
+    /// Makes the next request to an endpoint wait for a probe. A peer may have lost its address with connections still open.
     pub fn forget(&self, endpoint: &str) {
         let mut probes = self.probes.lock();
         // Other requests share a probe that still runs.
@@ -334,7 +337,15 @@ async fn ask(client: Arc<Client>, endpoint: String, version: Version) -> ProbeRe
     head.headers.insert(headers::HOP, ONE);
     head.headers.insert(headers::NAMESPACE, HeaderValue::from_static("?"));
     match timeout(PROBE_TIMEOUT, client.send(&endpoint, head, body)).await {
-        Ok(Ok(response)) => ProbeResult::of_response(&endpoint, &response),
+        Ok(Ok(response)) => {
+            let result = ProbeResult::of_response(&endpoint, &response, client.contact_with(&endpoint));
+            // An unread body would close the connection. If the read fails, the next request only needs another probe.
+            let body = Limited::new(response.into_body(), PROBE_BODY_BYTES_MAX);
+            timeout(PROBE_TIMEOUT.saturating_sub(began.elapsed()), body.collect())
+                .await
+                .ok();
+            result
+        }
         Ok(Err(error)) if began.elapsed() < CONNECT_TIMEOUT => ProbeResult::NoPeer(error.why()),
         Ok(Err(_)) | Err(_) => ProbeResult::Silent,
     }

@@ -144,6 +144,34 @@ def test_address_is_probed_again_after_a_connection_to_it_has_failed(service: st
     asyncio.run(main())
 
 
+def test_stranger_that_takes_the_address_between_two_requests_gets_only_probes(service: str) -> None:
+    methods, connections, is_peer = set(), set(), True
+
+    async def listener(request: web.BaseRequest) -> web.Response:
+        await request.read()
+        if not is_peer:
+            methods.add(request.method)
+            return web.Response()
+        assert request.transport
+        connections.add(request.transport)
+        return refusal() if request.method == "OPTIONS" else web.Response()
+
+    async def main() -> None:
+        nonlocal is_peer
+        async with sender(service, listener, hold=0.3) as app:
+            assert (await post(app, b"secret"))[0] == 200
+
+            # The peer ends. Its side of a connection closes once the sender has closed the other.
+            is_peer = False
+            for connection in connections:
+                connection.write_eof()
+            await asyncio.to_thread(wait_for, lambda: all(connection.is_closing() for connection in connections))
+            assert (await post(app, b"secret"))[0] == 503
+            assert methods == {"OPTIONS"}
+
+    asyncio.run(main())
+
+
 @pytest.mark.parametrize("code", ["deadline_exceeded", "feature_level_too_low"])
 def test_worker_without_the_forwarding_key_does_not_start(
     service: str, monkeypatch: pytest.MonkeyPatch, code: str
@@ -162,10 +190,13 @@ def test_worker_without_the_forwarding_key_does_not_start(
 @pytest.mark.long
 def test_only_a_request_that_was_held_waits_for_an_overloaded_owner(service: str) -> None:
     overloaded = [web.Response(status=503, headers={"Mesh-Refused": "overloaded"}) for _ in range(2)]
-    responses = [refusal(), overloaded[0], refusal(), overloaded[1], web.Response()]
+    responses = iter([overloaded[0], refusal(), overloaded[1], web.Response()])
+
+    async def owner(request: web.BaseRequest) -> web.Response:
+        return refusal() if request.method == "OPTIONS" else next(responses)
 
     async def main() -> None:
-        async with sender(service, AsyncMock(side_effect=responses)) as app:
+        async with sender(service, owner) as app:
             assert [(await post(app, b"a"))[0] for _ in range(2)] == [503, 200]
 
     asyncio.run(main())

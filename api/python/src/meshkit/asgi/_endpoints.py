@@ -2,6 +2,7 @@
 
 The shard map names a dead owner until its lease has ended, and another program may have its address by then.
 So a client's request goes to an endpoint only after that has refused a probe in the way that only a peer does.
+That answer counts only while the probe's connection stays open, which ends with the peer.
 """
 
 import asyncio
@@ -10,10 +11,11 @@ import errno
 import socket
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
-from time import monotonic
 from typing import NamedTuple
 
 import aiohttp
+from aiohttp.connector import Connection
+from aiohttp.tracing import Trace
 from yarl import URL
 
 from meshkit._tasks import cancel
@@ -22,8 +24,6 @@ from meshkit.asgi._hop import PROBE
 PROBE_S = 2
 _CONNECT_S = 1
 _WATCH_S = 1
-# The time for which requests rely on a peer's response to a probe, unless a connection fails first.
-_PEER_KNOWN_S = 3600
 # Shorter than the owner's limit, so that the owner never closes a connection under a new request.
 _KEEP_ALIVE_S = 2
 _TCP_KEEP_ALIVE = {"TCP_KEEPIDLE": 30, "TCP_KEEPINTVL": 10, "TCP_KEEPCNT": 3}
@@ -45,11 +45,28 @@ class OpenHop(NamedTuple):
     abandon: Callable[[], None]
 
 
+class _Connector(aiohttp.TCPConnector):
+    """Keeps the connection of each endpoint's running probe."""
+
+    def __init__(self) -> None:
+        super().__init__(limit=0, keepalive_timeout=_KEEP_ALIVE_S, socket_factory=_create_socket)
+        self.probed: dict[URL, asyncio.Transport | None] = {}
+
+    async def connect(
+        self, req: aiohttp.ClientRequest, traces: list[Trace], timeout: aiohttp.ClientTimeout
+    ) -> Connection:
+        connection = await super().connect(req, traces, timeout)
+        if req.headers.get("Mesh-Namespace") == PROBE["Mesh-Namespace"]:
+            self.probed[req.url] = connection.transport
+        return connection
+
+
 class Endpoints:
     def __init__(self) -> None:
+        self._connector = _Connector()
         # This client adds nothing to a request, and never repeats one. Each running request has its own connection.
         self.session = aiohttp.ClientSession(
-            connector=aiohttp.TCPConnector(limit=0, keepalive_timeout=_KEEP_ALIVE_S, socket_factory=_create_socket),
+            connector=self._connector,
             timeout=aiohttp.ClientTimeout(connect=_CONNECT_S),
             cookie_jar=aiohttp.DummyCookieJar(),
             skip_auto_headers=("Accept", "Accept-Encoding", "Content-Type", "User-Agent"),
@@ -58,8 +75,8 @@ class Endpoints:
             read_bufsize=_READ_BUFFER_BYTES,
             middlewares=[_send_once],
         )
-        # The time until which each endpoint counts as a peer's, the oldest entry first.
-        self._known_until: dict[str, float] = {}
+        # The connection on which each endpoint has answered as a peer.
+        self._peers: dict[str, asyncio.Transport] = {}
         self._probes: dict[str, asyncio.Task[_ProbeResult]] = {}
         self._hops: dict[str, set[OpenHop]] = {}
         self._watches: dict[str, asyncio.Task[None]] = {}
@@ -70,7 +87,7 @@ class Endpoints:
 
     async def explain_missing_peer(self, endpoint: str) -> str | None:
         """Returns the reason why no request may go to the endpoint, or None if a peer is known to listen there."""
-        if monotonic() < self._known_until.get(endpoint, 0):
+        if endpoint in self._peers and not self._peers[endpoint].is_closing():
             return None
         match await self._probe(endpoint):
             case _ProbeResult.PEER:
@@ -81,15 +98,13 @@ class Endpoints:
                 return f"cannot connect to {endpoint}"
 
     def forget(self, endpoint: str) -> None:
-        """Makes the next request wait for a probe. A peer that has closed its port may leave it to a stranger."""
-        self._known_until.pop(endpoint, None)
+        """Makes the next request wait for a probe. A peer may have lost its address with connections still open."""
+        self._peers.pop(endpoint, None)
 
-    def _remember(self, endpoint: str) -> None:
-        now = monotonic()
-        self.forget(endpoint)
-        self._known_until[endpoint] = now + _PEER_KNOWN_S
-        while self._known_until[oldest := next(iter(self._known_until))] < now:
-            del self._known_until[oldest]
+    def _remember(self, endpoint: str, connection: asyncio.Transport | None) -> None:
+        self._peers = {known: open_one for known, open_one in self._peers.items() if not open_one.is_closing()}
+        if connection:
+            self._peers[endpoint] = connection
 
     @contextmanager
     def watching(self, endpoint: str, hop: OpenHop) -> Iterator[None]:
@@ -118,6 +133,7 @@ class Endpoints:
         return await asyncio.shield(self._probes[endpoint])
 
     async def _send_probe(self, endpoint: str) -> _ProbeResult:
+        url = None
         try:
             url, timeout = URL.build(scheme="http", authority=endpoint, path="/"), aiohttp.ClientTimeout(total=PROBE_S)
             async with self.session.options(url, headers=PROBE, timeout=timeout, allow_redirects=False) as response:
@@ -128,13 +144,17 @@ class Endpoints:
                 if not is_refusal or response.headers.get("Mesh-Hop") != "2":
                     self.forget(endpoint)
                     return _ProbeResult.STRANGER
-                self._remember(endpoint)
+                # An unread body would close the connection.
+                await response.content.read(_READ_BUFFER_BYTES)
+                self._remember(endpoint, self._connector.probed.get(url))
                 return _ProbeResult.PEER
         except (aiohttp.ClientError, OSError, ValueError) as error:
             is_gone = isinstance(error, OSError) and error.errno in (errno.EHOSTUNREACH, errno.ENETUNREACH)
             return _ProbeResult.SILENCE if is_gone or isinstance(error, TimeoutError) else _ProbeResult.NO_CONNECTION
         finally:
             del self._probes[endpoint]
+            if url:
+                self._connector.probed.pop(url, None)
 
 
 def _create_socket(address: aiohttp.AddrInfoType) -> socket.socket:
