@@ -6,10 +6,10 @@ use std::{
     time::Duration,
 };
 
+use agent_relay::{Attempt, Client, SendError, Upstream};
 use bytes::Bytes;
 use clap::Args;
 use http::{HeaderMap, Method, Request, Response, Version, header::CONTENT_TYPE, uri::PathAndQuery};
-use http_body_util::{BodyExt as _, Limited};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpStream,
@@ -18,10 +18,6 @@ use tokio::{
 
 use crate::{
     duration::{duration, positive_duration},
-    http::{
-        client::{Client, SendError},
-        replay::Attempt,
-    },
     telemetry::Telemetry,
 };
 
@@ -58,43 +54,19 @@ pub(crate) struct HealthOptions {
     pub start_timeout: Duration,
 }
 
-/// The signs of life of a process.
+/// The facts that decide whether the silence of a process proves anything.
 #[derive(Default)]
-pub(crate) struct Progress {
-    /// True from a request until the process next sends anything.
-    owes_response: AtomicBool,
-    /// True if it has sent anything since the last look.
-    has_response: AtomicBool,
+pub(crate) struct History {
     has_ever_responded: AtomicBool,
     /// Some servers never close a connection, so their silence under the TCP check proves nothing.
     has_answered_check: AtomicBool,
 }
 
-impl Progress {
+impl History {
     /// Forgets an earlier process at the same address.
     pub fn reset(&self) {
-        for sign in [
-            &self.owes_response,
-            &self.has_response,
-            &self.has_ever_responded,
-            &self.has_answered_check,
-        ] {
-            sign.store(false, Ordering::Relaxed);
-        }
-    }
-
-    pub fn note_request(&self) {
-        self.owes_response.store(true, Ordering::Relaxed);
-    }
-
-    pub fn owes_response(&self) -> bool {
-        self.owes_response.load(Ordering::Relaxed)
-    }
-
-    /// Records that the process has sent a part of a response.
-    pub fn note(&self) {
-        self.has_response.store(true, Ordering::Relaxed);
-        self.owes_response.store(false, Ordering::Relaxed);
+        self.has_ever_responded.store(false, Ordering::Relaxed);
+        self.has_answered_check.store(false, Ordering::Relaxed);
     }
 }
 
@@ -131,12 +103,12 @@ impl HealthOptions {
     pub async fn watch(
         &self,
         client: &Client,
-        address: &str,
-        progress: &Progress,
+        Upstream { address, progress, .. }: &Upstream,
+        history: &History,
         telemetry: &Telemetry,
         on_stall: OnStall<'_>,
     ) -> Sickness {
-        let can_answer = || !matches!(self.health, Check::Tcp) || progress.has_answered_check.load(Ordering::Relaxed);
+        let can_answer = || !matches!(self.health, Check::Tcp) || history.has_answered_check.load(Ordering::Relaxed);
         let is_check_waiting = AtomicBool::new(false);
         let failing = async {
             let mut failures = 0;
@@ -148,7 +120,7 @@ impl HealthOptions {
                     Ok(Ok(headers)) => {
                         telemetry.update(&headers);
                         failures = 0;
-                        progress.has_answered_check.store(true, Ordering::Relaxed);
+                        history.has_answered_check.store(true, Ordering::Relaxed);
                         progress.note();
                     }
                     Ok(Err(why)) if failures + 1 == self.health_failures => return why,
@@ -165,10 +137,9 @@ impl HealthOptions {
             let mut stall = None;
             while silence < self.health_timeout {
                 sleep(step).await;
-                let owes_first_answer =
-                    !progress.has_ever_responded.load(Ordering::Relaxed) && progress.owes_response();
-                if progress.has_response.swap(false, Ordering::Relaxed) {
-                    progress.has_ever_responded.store(true, Ordering::Relaxed);
+                let owes_first_answer = !history.has_ever_responded.load(Ordering::Relaxed) && progress.owes_response();
+                if progress.take_response() {
+                    history.has_ever_responded.store(true, Ordering::Relaxed);
                     (silence, waited, stall) = (Duration::ZERO, Duration::ZERO, None);
                 } else if owes_first_answer || can_answer() {
                     silence += step;
@@ -261,17 +232,13 @@ pub(crate) async fn call(
     address: &str,
     request: http::Result<Request<Attempt>>,
 ) -> Result<Response<Bytes>, String> {
-    let (head, body) = request.map_err(|error| error.to_string())?.into_parts();
-    let path = head.uri.path().to_owned();
-    let response = client.send(address, head, body).await;
-    let response = response.map_err(SendError::why)?;
-    let (head, body) = response.into_parts();
-    let status = head.status;
-    let body = Limited::new(body, 1_024).collect().await;
-    let body = body.map(|body| body.to_bytes()).unwrap_or_default();
+    let request = request.map_err(|error| error.to_string())?;
+    let path = request.uri().path().to_owned();
+    let response = client.fetch(address, request, 1_024).await.map_err(SendError::why)?;
+    let status = response.status();
     if !status.is_success() {
-        let text = String::from_utf8_lossy(body.trim_ascii());
+        let text = String::from_utf8_lossy(response.body().trim_ascii());
         return Err(format!("{path} responded with {status} {}", text.escape_debug()));
     }
-    Ok(Response::from_parts(head, body))
+    Ok(response)
 }

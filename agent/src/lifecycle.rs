@@ -4,14 +4,9 @@ mod agent;
 mod peer;
 mod store;
 
-use std::{
-    future::{pending, ready},
-    io,
-    net::SocketAddr,
-    sync::Arc,
-    thread,
-};
+use std::{future::pending, io, net::SocketAddr, sync::Arc, thread};
 
+use agent_relay::{Listener, Namespace, Relay, Reporter, Role, Server, Signals, TlsOptions};
 use api_client::{Client, Error, Result};
 use futures::future::join;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -24,18 +19,8 @@ use tokio_util::task::AbortOnDropHandle;
 pub use self::{agent::run_agent, store::store_error};
 use crate::{
     admin::Admin,
-    http::{
-        self,
-        incoming::ClientBody,
-        listener::{Listener, Server},
-        sockets::Socket,
-    },
     log,
     options::{ProxyOptions, RoutingOptions},
-    process::upstream::Upstreams,
-    report::Reporter,
-    routing::{Namespace, Relay, Role},
-    signals::Signals,
 };
 
 /// Sets up the access log and the listener of `--admin`.
@@ -54,7 +39,7 @@ fn set_up(options: &RoutingOptions, service: Option<&str>, namespace: &str) -> R
     let admin = Admin::new(reporter);
     if let Some(address) = options.admin {
         let admin = Arc::clone(&admin);
-        Listener::bind("--admin", address, None)?.serve(Socket::own, move |request, _| ready(admin.respond(&request)));
+        Listener::bind("--admin", address, &TlsOptions::default())?.serve_admin(move |request| admin.respond(request));
     }
     Ok(admin)
 }
@@ -64,7 +49,7 @@ fn bind(address: SocketAddr, options: &RoutingOptions) -> Result<Listener> {
     let requests = start_runtime("requests")
         .map_err(|error| Error::invalid(format!("cannot start a thread: {error}"), "raise `ulimit -u`"))?;
     let _runtime = requests.enter();
-    Listener::bind("--listen", address, options.tls.server()?)
+    Listener::bind("--listen", address, &options.tls.options())
 }
 
 fn start_runtime(name: &str) -> io::Result<Handle> {
@@ -75,13 +60,15 @@ fn start_runtime(name: &str) -> io::Result<Handle> {
     Ok(handle)
 }
 
-fn serve(listener: Listener, relay: &Arc<Relay>, service: Option<Arc<dyn Upstreams>>) -> Server {
-    tracing::info!(address = %listener.address, "accepting requests");
-    let relay = Arc::clone(relay);
-    listener.serve(Socket::incoming, move |request, client| {
-        let (relay, mut service) = (Arc::clone(&relay), service.clone());
-        async move { relay.handle(ClientBody::wrap(request), client, &mut service).await }
-    })
+/// Runs the process that starts an agent's keepers, and returns its exit code. Call it before any other thread exists.
+#[must_use]
+pub fn run_spawner() -> u8 {
+    log::send_to(|| agent_keeper::Lines);
+    agent_keeper::run_spawner()
+}
+
+fn keeper_error(error: agent_keeper::Error) -> Error {
+    Error::invalid(error.detail, error.hint)
 }
 
 /// Forwards requests for the time of `--linger`, and then finishes the running ones.
@@ -119,17 +106,14 @@ pub async fn run_proxy(client: Client, options: ProxyOptions) -> Result<u8> {
         admin.reporter.service.set(namespace.service.clone()).ok();
     }
 
-    let agents = http::client::Client::new(&routing.tls)?;
-    let rules = Arc::clone(&followed.rules);
-    let reports = Arc::clone(&admin.reporter).report_as_proxy(client, move || rules.get().key_texts());
+    let agents = agent_relay::Client::new(&routing.tls.options())?;
+    let reports = Arc::clone(&admin.reporter).report_as_proxy(client, followed.key_rules());
     let _reports = AbortOnDropHandle::new(tokio::spawn(reports));
 
     let reporter = Arc::clone(&admin.reporter);
     let relay = Arc::new(Relay::new(routing.settings(), &namespace, followed, agents, reporter));
     admin.relay.set(Arc::clone(&relay)).ok();
-    let server = listener
-        .map(|listener| serve(listener, &relay, None))
-        .unwrap_or_default();
+    let server = listener.map(|listener| relay.serve(listener)).unwrap_or_default();
     admin.set_ready(true);
     signals.next().await;
     admin.set_ready(false);

@@ -2,6 +2,7 @@
 
 use std::{net::SocketAddr, num::NonZeroUsize, path::PathBuf, time::Duration};
 
+use agent_relay::{Preflight, REQUESTS_MAX, Settings, TlsOptions, check_key_rule, check_request_rule};
 use agent_store::FileName;
 use api_client::{
     Error, Result,
@@ -9,20 +10,17 @@ use api_client::{
 };
 use clap::{Args, ValueEnum};
 use http::{Uri, uri::Authority};
+use rustls_pki_types::ServerName;
 use statemachine_rules::requests::{NONE, Rules};
 
 use crate::{
     address,
     duration::{duration, period, positive_duration},
     health::HealthOptions,
-    http::tls::TlsOptions,
-    key::KeySource,
-    rule::RequestRule,
 };
 
 /// Added to the time limits that the flags give, for the agent's own work.
 pub(crate) const MARGIN: Duration = Duration::from_secs(5);
-pub(crate) const REQUESTS_MAX: NonZeroUsize = NonZeroUsize::new(10_000).unwrap();
 /// The text in a command that the agent replaces with a free port.
 pub const PORT_PLACEHOLDER: &str = "{port}";
 pub(crate) const KEY_PLACEHOLDER: &str = "{key}";
@@ -192,28 +190,36 @@ pub(crate) struct RoutingOptions {
     #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = duration, help_heading = "Routing")]
     pub response_timeout: Duration,
     #[command(flatten)]
-    pub tls: TlsOptions,
+    pub tls: TlsFlags,
 }
 
-/// The limits of a relay.
-pub(crate) struct Settings {
-    pub no_key: NoKey,
-    pub preflight: Preflight,
-    pub requests_max: usize,
-    pub hold: Duration,
-    pub drain: Duration,
-    pub response_timeout: Duration,
+#[derive(Debug, Args)]
+pub(crate) struct TlsFlags {
+    /// Serve TLS on --listen with this certificate (PEM)
+    #[arg(long, value_name = "FILE", value_parser = api_input::path::parse, requires = "tls_key", help_heading = "TLS")]
+    pub tls_cert: Option<PathBuf>,
+    /// The key of that certificate (PEM)
+    #[arg(long, value_name = "FILE", value_parser = api_input::path::parse, requires = "tls_cert")]
+    #[arg(help_heading = "TLS")]
+    pub tls_key: Option<PathBuf>,
+    /// Forward to agents over TLS, and trust this authority (PEM)
+    #[arg(long, value_name = "FILE", value_parser = api_input::path::parse, help_heading = "TLS")]
+    pub tls_ca: Option<PathBuf>,
+    /// The name in the agents' certificates [default: the host of each agent's address]
+    #[arg(long, value_name = "NAME", requires = "tls_ca", value_parser = |name: &str| ServerName::try_from(name.to_owned()))]
+    #[arg(help_heading = "TLS")]
+    pub tls_name: Option<ServerName<'static>>,
 }
 
-/// The process that answers a browser's CORS preflight without a key.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Preflight {
-    /// This peer's one service.
-    Local,
-    /// The process to which its path would lead as a key.
-    ByPath,
-    /// None, because that would start a process for a key that does not exist.
-    Refused,
+impl TlsFlags {
+    pub fn options(&self) -> TlsOptions {
+        TlsOptions {
+            tls_cert: self.tls_cert.clone(),
+            tls_key: self.tls_key.clone(),
+            tls_ca: self.tls_ca.clone(),
+            tls_name: self.tls_name.clone(),
+        }
+    }
 }
 
 impl AgentOptions {
@@ -361,7 +367,11 @@ impl RoutingOptions {
     /// Returns the settings of a proxy.
     pub fn settings(&self) -> Settings {
         Settings {
-            no_key: self.no_key,
+            no_key: match self.no_key {
+                NoKey::Refuse => agent_relay::NoKey::Refuse,
+                NoKey::Local => agent_relay::NoKey::Local,
+                NoKey::Mint => agent_relay::NoKey::Mint,
+            },
             preflight: Preflight::ByPath,
             requests_max: 0,
             hold: self.hold,
@@ -373,7 +383,7 @@ impl RoutingOptions {
 
 fn key_rule(text: &str) -> std::result::Result<PathBuf, &'static str> {
     if text != NONE {
-        text.parse::<KeySource>()?;
+        check_key_rule(text)?;
     }
     Ok(text.into())
 }
@@ -387,7 +397,7 @@ fn excluded_path(text: &str) -> std::result::Result<FileName, &'static str> {
 
 fn request_rule(text: &str) -> std::result::Result<String, &'static str> {
     if text != NONE {
-        text.parse::<RequestRule>()?;
+        check_request_rule(text)?;
     }
     Ok(text.to_owned())
 }

@@ -5,11 +5,11 @@
 
 use std::collections::BTreeMap;
 
-use http::HeaderMap;
+use agent_relay::Throttle;
+use http::{HeaderMap, HeaderName};
 use parking_lot::Mutex;
 
-use crate::{http::headers, log::Throttle};
-
+const HEADER: HeaderName = HeaderName::from_static("mesh-telemetry");
 const FIGURES_MAX: usize = 16;
 const NAME_BYTES_MAX: usize = 32;
 const VALUE_MAX: u64 = 100_000_000_000_000;
@@ -52,7 +52,7 @@ pub(crate) fn sum<'a>(processes: impl IntoIterator<Item = &'a Telemetry>) -> Fig
 
 fn parse(response: &HeaderMap) -> Option<Figures> {
     let mut figures = Figures::new();
-    for header in response.get_all(headers::TELEMETRY) {
+    for header in response.get_all(HEADER) {
         for pair in header.to_str().ok()?.split(',') {
             let (name, value) = pair.trim().split_once('=')?;
             let value = value.parse().ok()?;
@@ -77,7 +77,7 @@ mod tests {
 
     fn reporting(header: &str) -> Telemetry {
         let telemetry = Telemetry::default();
-        telemetry.update(&HeaderMap::from_iter([(headers::TELEMETRY, header.parse().unwrap())]));
+        telemetry.update(&HeaderMap::from_iter([(HEADER, header.parse().unwrap())]));
         telemetry
     }
 

@@ -168,10 +168,7 @@ impl Command {
 /// Runs a command that [is a daemon](Command::is_daemon), and returns its exit code.
 pub async fn run_daemon(app: &App<'_>, command: Command) -> Result<u8, Failure> {
     Ok(match command {
-        Command::Agent(options) => {
-            agent::supervise()?;
-            agent::run_agent(app.client()?, *options).await?
-        }
+        Command::Agent(options) => agent::run_agent(app.client()?, *options).await?,
         Command::Proxy(options) => agent::run_proxy(app.client()?, *options).await?,
         // `ps` shows this command for each keeper, which is a copy of the spawner.
         Command::Keeper { .. } => {

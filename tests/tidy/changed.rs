@@ -7,7 +7,7 @@ use tempfile::TempDir;
 use super::tree::Tree;
 
 const PAGE: &str = "docs/concepts/shards.md";
-const AGENT: &str = "agent/src/key.rs";
+const AGENT: &str = "agent/src/options.rs";
 const RAFT: &str = "raft/src/lib.rs";
 
 /// A repository whose branch has just left its upstream branch.

@@ -42,6 +42,21 @@ fn only_the_audit_feature_brings_the_state_machine() {
 }
 
 #[test]
+fn the_tower_layer_brings_neither_sqlite_nor_an_s3_client() {
+    let (layer, programs) = (packages("meshkit", "tower"), packages("meshkit-cli", ""));
+    for name in [
+        "libsqlite3-sys",
+        "object_store",
+        "reqwest",
+        "clap",
+        "meshkit-agent-keeper",
+    ] {
+        assert!(!layer.contains(name), "see `cargo tree -p meshkit -F tower -i {name}`");
+        assert!(programs.contains(name), "{name}");
+    }
+}
+
+#[test]
 fn only_the_simulation_brings_the_planted_bugs() {
     let has_switch = |package| packages(package, "").contains("meshkit-chaos-plants");
     assert!(has_switch("meshkit-chaos"));

@@ -6,34 +6,34 @@ use std::{
     time::{Duration, SystemTime},
 };
 
+use agent_keeper::{foreign, signals as keeper_signals};
+use agent_relay::{
+    Followed, Listener, Namespace, Relay, Role, Server, Signals,
+    custody::{Custody, Limits},
+};
 use api_client::{
     Client, Error, Result,
     peer::{self, Drain, Join, Member},
 };
+use futures::{StreamExt as _, stream};
 use proto::v1::RequestRules;
 use statemachine_rules::requests::Rules;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::{
-    bind, linger,
+    bind, keeper_error, linger,
     peer::{describe_peer, endpoint, log_first_lease, own_address, report_failed_start},
-    serve, set_up,
+    set_up,
     store::open_storage,
 };
 use crate::{
     admin::Admin,
-    custody::{Custody, Limits},
     health::{Check, Sickness},
-    http::{
-        self,
-        listener::{Listener, Server},
-    },
     log,
     options::{AgentOptions, KEY_PLACEHOLDER, MARGIN},
     process::{
         departure::Departure,
         duty::ServiceDuty,
-        keeper::{self, foreign},
         launcher::Launcher,
         per_key::{PerKey, Storage},
         per_shard::PerShard,
@@ -42,8 +42,6 @@ use crate::{
         service::Service,
         upstream::{Ending, Upstreams},
     },
-    routing::{Followed, Namespace, Relay, Role},
-    signals::Signals,
 };
 
 /// A command that is stopped after this long without having been healthy has failed to start. An orchestrator may lose
@@ -55,8 +53,9 @@ const ABANDONED_START_MIN: Duration = Duration::from_secs(10);
 /// # Errors
 /// A flag is wrong, the service does not become healthy, or the peer cannot join or fails.
 pub async fn run_agent(client: Client, mut options: AgentOptions) -> Result<u8> {
+    agent_keeper::supervise().map_err(keeper_error)?;
     let _log = log::start();
-    let mut signals = Signals::of_agent();
+    let mut signals = Signals::from_stream(stream::repeat(()).then(|()| keeper_signals::next_stop()).boxed());
     let admin = set_up(&options.routing, Some(&options.service), options.namespace())?;
     let listener = options
         .listen
@@ -76,7 +75,7 @@ pub async fn run_agent(client: Client, mut options: AgentOptions) -> Result<u8> 
         exits_first: options.exits_first(),
     };
     let agent = Agent {
-        rules: followed.as_ref().map(|followed| followed.rules.for_join()),
+        rules: followed.as_ref().map(Followed::rules_for_join),
         custody: Custody::new(&namespace.name, namespace.is_exclusive, limits),
         options: Arc::new(options),
         client,
@@ -179,7 +178,7 @@ struct Entrance {
 
 impl Agent {
     fn entrance(&self, listener: Listener, followed: Followed) -> Result<Entrance> {
-        let peers = http::client::Client::new(&self.options.routing.tls)?;
+        let peers = agent_relay::Client::new(&self.options.routing.tls.options())?;
         let reporter = Arc::clone(&self.admin.reporter);
         let relay = Relay::new(self.options.settings(), &self.namespace, followed, peers, reporter);
         Ok(Entrance { listener, relay })
@@ -202,7 +201,7 @@ impl Agent {
             }
             None => {
                 let waited = began.elapsed();
-                if waited >= ABANDONED_START_MIN && service.for_key(None).is_none() {
+                if waited >= ABANDONED_START_MIN && !service.is_ready() {
                     let reason = format!("it was stopped after {}s, before it was healthy", waited.as_secs());
                     report_failed_start(self.describe_peer(own), &reason).await;
                 }
@@ -213,11 +212,11 @@ impl Agent {
         let outcome = tokio::select! {
             biased;
             ending = service.ending() => Err(ending),
-            refusal = foreign::until_refused(|| service.for_key(None).is_none()) => {
+            refusal = foreign::until_refused(|| !service.is_ready()) => {
                 self.admin.set_ready(false);
                 // The peer keeps its lease for as long as this takes.
                 service.stop().await;
-                Ok(Err(refusal))
+                Ok(Err(keeper_error(refusal)))
             }
             handed_over = self.serve_and_hand_over(&member, &departure, Some(&server), signals) => Ok(handed_over),
         };
@@ -225,7 +224,7 @@ impl Agent {
 
         // Any signal can be an image's stop signal, as `SIGUSR1` is HAProxy's.
         let outcome = match outcome {
-            Err(Ending::Exited(0)) if keeper::signals::has_forwarded_within(routing.drain) => {
+            Err(Ending::Exited(0)) if keeper_signals::has_forwarded_within(routing.drain) => {
                 tracing::info!("the service has exited cleanly after a signal: stopping");
                 service.stop().await;
                 Ok(self.hand_over(&member, &departure, Some(&server), signals).await)
@@ -268,7 +267,7 @@ impl Agent {
         let duty = ServiceDuty::new(&self.options, Arc::clone(service))?;
         let started = async {
             service.start().await?;
-            foreign::check().await
+            foreign::check().await.map_err(keeper_error)
         };
         if let Err(error) = started.await {
             report_failed_start(self.describe_peer(own), error.detail()).await;
@@ -295,9 +294,9 @@ impl Agent {
         Ok(member)
     }
 
-    async fn run_pool(&self, mut entrance: Option<Entrance>, signals: &mut Signals) -> Result<u8> {
+    async fn run_pool(&self, entrance: Option<Entrance>, signals: &mut Signals) -> Result<u8> {
         let launcher = Launcher::new(&self.options, &self.custody);
-        let pool = self.new_pool(&launcher, entrance.as_mut());
+        let pool = self.new_pool(&launcher, entrance.as_ref());
         let drain = Arc::new(PoolDrain {
             launcher: Arc::clone(&launcher),
             pool: Arc::clone(&pool),
@@ -323,7 +322,7 @@ impl Agent {
                 // The peer keeps its lease until all processes have ended, however long that takes.
                 let _gate = drain.before_leave().await;
                 member.abort().await;
-                Err(refusal)
+                Err(keeper_error(refusal))
             }
             handed_over = self.serve_and_hand_over(&member, &*drain, server, signals) => handed_over,
         };
@@ -334,11 +333,11 @@ impl Agent {
         result.map(|()| launcher.exit_code())
     }
 
-    fn new_pool(&self, launcher: &Arc<Launcher>, entrance: Option<&mut Entrance>) -> Arc<dyn Pool> {
+    fn new_pool(&self, launcher: &Arc<Launcher>, entrance: Option<&Entrance>) -> Arc<dyn Pool> {
         match entrance {
-            Some(Entrance { relay, .. }) if self.options.per_key => {
+            Some(_) if self.options.per_key => {
                 let keys = PerKey::new(launcher, self.storage.clone(), &self.admin.reporter);
-                relay.keys.insert(keys).clone()
+                Arc::clone(self.admin.keys.get_or_init(|| keys)) as _
             }
             Some(_) | None => PerShard::new(launcher),
         }
@@ -360,9 +359,10 @@ impl Agent {
         member: &Member,
         upstreams: Arc<dyn Upstreams>,
     ) -> (Arc<Relay>, Server) {
-        let relay = Arc::new(relay.with_peer(member.clone(), endpoint(&self.options, own), Arc::clone(&self.custody)));
+        let relay = relay.with_peer(member.clone(), endpoint(&self.options, own), Arc::clone(&self.custody));
+        let relay = Arc::new(relay.with_backends(upstreams));
         self.admin.relay.set(Arc::clone(&relay)).ok();
-        let server = serve(listener, &relay, Some(upstreams));
+        let server = relay.serve(listener);
         (relay, server)
     }
 

@@ -2,6 +2,7 @@
 
 use std::{env, path::PathBuf, sync::Arc};
 
+use agent_relay::Namespace;
 use agent_store::{Binding, ErrorKind, Settings, Store, User};
 use api_client::{Error, Result};
 use futures::FutureExt as _;
@@ -11,7 +12,6 @@ use tonic::Code;
 use crate::{
     options::AgentOptions,
     process::per_key::{Storage, run_under_keeper},
-    routing::Namespace,
 };
 
 pub(super) async fn open_storage(namespace: &Namespace, options: &AgentOptions) -> Result<Option<Arc<Storage>>> {

@@ -2,6 +2,8 @@
 
 use std::{future::pending, sync::Arc, time::Duration};
 
+use agent_keeper::foreign;
+use agent_relay::custody::{ALL, DrainResult, KEYS, Purpose};
 use api_client::{
     Router,
     peer::{Blocker, Drain, DrainGuard, Shard, StopReason},
@@ -13,11 +15,8 @@ use futures::{
 use tokio::time::{Instant, sleep};
 use tokio_util::sync::CancellationToken;
 
-use super::{keeper::foreign, restarts::Restarts, service::Service};
-use crate::{
-    custody::{ALL, DrainResult, KEYS, Purpose},
-    options::AgentOptions,
-};
+use super::{restarts::Restarts, service::Service};
+use crate::options::AgentOptions;
 
 /// The time for moves after the service's end. A shard whose last move failed would wait much longer, and is not served.
 const HAND_OVER_WITHIN: Duration = Duration::from_secs(1);
@@ -59,7 +58,7 @@ impl Drain for Departure {
     fn before_move(&self, shard: &Shard) -> BoxFuture<'static, Result<DrainGuard, String>> {
         // A refused command may have a process that nothing can end, so its shards must stay.
         if let Some(refusal) = foreign::refusal() {
-            return ready(Err(refusal.detail().to_owned())).boxed();
+            return ready(Err(refusal.detail.clone())).boxed();
         }
 
         let (this, custody) = (self.clone(), Arc::clone(&self.service.custody));

@@ -2,6 +2,7 @@
 
 use std::{collections::BTreeSet, sync::Arc};
 
+use agent_relay::custody::describe_overdue;
 use api_client::{
     peer::{Listener, Owner, Resizing, Shard, StopReason, fail_stop},
     shards::Token,
@@ -18,7 +19,7 @@ use super::{
     service::Service,
     shards_file::ShardsFile,
 };
-use crate::{custody::describe_overdue, options::AgentOptions};
+use crate::options::AgentOptions;
 
 /// The SDK calls each method on a thread of its own, which may block. Calls for the same keys come in sequence.
 pub(crate) struct ServiceDuty {

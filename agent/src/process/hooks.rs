@@ -113,7 +113,7 @@ impl Hooks {
         let upstream = &self.service.upstream;
         let address = url
             .authority()
-            .map_or(&*upstream.address, |authority| authority.as_str());
+            .map_or(&*upstream.way.address, |authority| authority.as_str());
 
         match timeout(self.timeout, health::call(&upstream.client, address, request)).await {
             Ok(Ok(_)) => Ok(()),

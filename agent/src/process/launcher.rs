@@ -11,6 +11,8 @@ use std::{
     time::Duration,
 };
 
+use agent_keeper::{Child, Program};
+use agent_relay::custody::Custody;
 use agent_store::{Gate, is_credential_variable};
 use api_client::peer::{Lease, Member};
 use futures::FutureExt as _;
@@ -20,14 +22,8 @@ use tokio::{
     time::{Instant, timeout},
 };
 
-use super::{
-    child::Child, keeper::order::Program, leases::LeasedChildren, pool::StopOrders, ports::Port,
-    unsaved::describe_failed_stop, upstream::Upstream,
-};
-use crate::{
-    custody::Custody,
-    options::{AgentOptions, PORT_PLACEHOLDER},
-};
+use super::{leases::LeasedChildren, pool::StopOrders, ports::Port, unsaved::describe_failed_stop, upstream::Upstream};
+use crate::options::{AgentOptions, PORT_PLACEHOLDER};
 
 /// A process that fails twice without running for this long is failing.
 pub(super) const STABLE_AFTER: Duration = Duration::from_secs(15);
@@ -59,6 +55,8 @@ pub(super) struct Job {
     pub needs_lease: bool,
     /// Present if its output must wait until its changes are stored.
     pub gate: Option<Gate>,
+    /// Present if it has another fence than its shard.
+    pub fence: Option<http::HeaderValue>,
 }
 
 /// The parts of a run that exist so far. Its start can be cancelled at any point.
@@ -108,10 +106,7 @@ impl Launcher {
         // Each run tries another port, since closed connections can block the last one.
         let port = Port::reserve(&format!("{:?}", Instant::now())).map_err(describe_unstarted)?;
         let number = port.number;
-        let upstream = Arc::clone(
-            run.upstream
-                .insert(Upstream::on_port(port, job.gate.clone(), &self.options.health)),
-        );
+        let upstream = Arc::clone(run.upstream.insert(Upstream::on_port(port, job, &self.options.health)));
         let child = self.launch(job, run, Some(number)).map_err(describe_unstarted)?;
 
         let started = upstream.started(&child).shared();

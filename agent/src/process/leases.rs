@@ -2,11 +2,10 @@
 
 use std::{fs::File, io, sync::Arc, time::Duration};
 
+use agent_keeper::Child;
 use api_client::peer::Serving;
 use parking_lot::Mutex;
 use tokio::time::{Instant, sleep};
-
-use super::child::Child;
 
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 /// Keepers learn of a renewal once they lack this part of the remaining lease. Each renewal wakes all of them.

@@ -1,10 +1,8 @@
 //! The service's processes: their start, their knowledge of shards, and their certain end.
 
-mod child;
 pub(crate) mod departure;
 pub(crate) mod duty;
 mod hooks;
-pub(crate) mod keeper;
 pub(crate) mod launcher;
 mod leases;
 mod memory;

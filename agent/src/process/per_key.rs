@@ -21,6 +21,7 @@ use std::{
     time::Duration,
 };
 
+use agent_relay::{Backend, Backends, Guard, OwnedKey, Refusal, Reporter};
 use agent_store::KeyName;
 use api_client::{
     peer::{Claim, Listener, Member, Owner, Resizing, Shard, StopReason},
@@ -38,24 +39,19 @@ use tokio::{
     time::{Instant, sleep},
 };
 
+pub(crate) use self::storage::{Storage, run_under_keeper};
 use self::{
     key_process::KeyProcess,
     table::{Entry, Table},
-};
-pub(crate) use self::{
-    storage::{Storage, run_under_keeper},
-    visit::{KeyRefusal, Visit, Waiter, Wake},
+    visit::{KeyRefusal, Visit, Waiter},
 };
 use super::{
     launcher::Launcher,
     pool::{Pool, Stopper, stop_processes},
     unsaved::UnsavedKeys,
-    upstream::{Upstream, Upstreams},
+    upstream::Upstreams,
 };
-use crate::{
-    report::Reporter,
-    telemetry::{self, Figures},
-};
+use crate::telemetry::{self, Figures};
 
 /// Maximum number of requests that wait for processes to start. They do not count as requests that wait for an owner.
 const WAITERS_MAX: usize = 10_000;
@@ -96,11 +92,6 @@ impl PerKey {
         tokio::spawn(Arc::clone(&keys).stop_idle_processes());
         tokio::spawn(errands::keep_house(Arc::clone(&keys)));
         Arc::new(Self(keys))
-    }
-
-    /// Finds the process for a request that this peer has admitted, and starts it if the key is asleep.
-    pub fn wake(&self, key: &[u8], hash: u64) -> Result<Wake, KeyRefusal> {
-        self.0.wake(key, hash)
     }
 
     /// Returns a table for operators, with each key that has a process or has failed lately.
@@ -154,18 +145,18 @@ impl Keys {
         Ok(Some(id))
     }
 
-    fn wake(self: &Arc<Self>, key: &[u8], hash: u64) -> Result<Wake, KeyRefusal> {
+    fn wake(self: &Arc<Self>, key: &[u8], hash: u64) -> Result<Backend, KeyRefusal> {
         let mut table = self.table.lock();
         let id = match table.find(hash, key) {
             Some(id) => Some(id),
             None => self.start(&mut table, key, hash)?,
         };
         let Some(id) = id else {
-            return Ok(Wake::Later(Box::pin(ready(None))));
+            return Ok(Backend::Coming(Box::pin(ready(Box::new(()) as Guard))));
         };
 
         let changed = match table.visit(id) {
-            Ok(server) => return Ok(Wake::Now(Visit::new(self, id, server))),
+            Ok(server) => return Ok(Backend::Ready(Visit::begin(self, id, &server))),
             Err(changed) => changed,
         };
         let has_room =
@@ -176,7 +167,7 @@ impl Keys {
         if !has_room {
             return Err(KeyRefusal::TooManyWaiters);
         }
-        Ok(Wake::Later(Box::pin(waiter.after(changed).map(Some))))
+        Ok(Backend::Coming(Box::pin(waiter.after(changed))))
     }
 }
 
@@ -195,12 +186,20 @@ impl Pool for PerKey {
     }
 }
 
-impl Upstreams for PerKey {
-    /// A request reaches a key's process only through its [`Visit`].
-    fn for_key(&self, _: Option<(&Claim, u64)>) -> Option<Arc<Upstream>> {
-        None
+impl Backends for PerKey {
+    /// Starts the process if the key is asleep.
+    fn find(&self, key: Option<OwnedKey<'_>>) -> Backend {
+        let Some(key) = key else {
+            return Backend::Refused(Refusal::NotRunning);
+        };
+        self.0.wake(key.bytes, key.hash).unwrap_or_else(|refusal| {
+            let (status, fault) = refusal.explain();
+            Backend::Refused(Refusal::Final(status, fault))
+        })
     }
+}
 
+impl Upstreams for PerKey {
     fn telemetry(&self) -> Figures {
         let mut table = self.0.table.lock();
         let mut figures = telemetry::sum(table.servers().map(|server| &server.upstream.telemetry));

@@ -2,8 +2,9 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use agent_relay::{Backend, Backends, OwnedKey};
 use api_client::{
-    peer::{Claim, Listener, Owner, Shard, StopReason},
+    peer::{Listener, Owner, Shard, StopReason},
     shards::Token,
 };
 use futures::{
@@ -63,6 +64,7 @@ impl PerShard {
             // Only the ownership of the agent's own namespace is known.
             needs_lease: custody.is_exclusive || custody.keys_of(shard).is_none(),
             gate: None,
+            fence: None,
         }
     }
 }
@@ -77,11 +79,14 @@ impl Pool for PerShard {
     }
 }
 
-impl Upstreams for PerShard {
-    fn for_key(&self, key: Option<(&Claim, u64)>) -> Option<Arc<Upstream>> {
-        self.routes.as_ref()?.ready.lock().get(&key?.0.shard.shard).cloned()
+impl Backends for PerShard {
+    fn find(&self, key: Option<OwnedKey<'_>>) -> Backend {
+        let ready = self.routes.as_ref().map(|routes| routes.ready.lock());
+        Upstream::backend(ready.as_ref().and_then(|ready| ready.get(&key?.claim.shard.shard)))
     }
+}
 
+impl Upstreams for PerShard {
     fn telemetry(&self) -> Figures {
         let Some(routes) = &self.routes else {
             return Figures::new();

@@ -9,6 +9,8 @@ use std::{
     time::Duration,
 };
 
+use agent_keeper::foreign;
+use agent_relay::custody::{KEYS, Purpose};
 use api_client::{
     peer::{Blocker, Drain, DrainGuard, Listener, Shard, StopReason},
     shards::Token,
@@ -19,8 +21,7 @@ use futures::{
 };
 use tokio::{sync::watch, time::Instant};
 
-use super::{keeper::foreign, launcher::Launcher, upstream::Upstreams};
-use crate::custody::{KEYS, Purpose};
+use super::{launcher::Launcher, upstream::Upstreams};
 
 pub(crate) trait Pool: Listener + Upstreams {
     /// Returns the processes of one shard, or else all.
@@ -117,7 +118,7 @@ impl Drain for PoolDrain {
     fn before_move(&self, shard: &Shard) -> BoxFuture<'static, Result<DrainGuard, String>> {
         // A refused command may have a process that nothing can end, so its shards must stay.
         if let Some(refusal) = foreign::refusal() {
-            return ready(Err(refusal.detail().to_owned())).boxed();
+            return ready(Err(refusal.detail.clone())).boxed();
         }
 
         let drained = Arc::clone(&self.launcher.custody).before_move(shard.clone());

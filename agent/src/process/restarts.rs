@@ -5,6 +5,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use agent_relay::custody::{ALL, Gate};
 use api_client::{
     Router,
     peer::{DrainGuard, Serving, Shard},
@@ -18,7 +19,6 @@ use proto::v1::shard::Status;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::service::Service;
-use crate::custody::{ALL, Gate};
 
 /// The pause before each look at the shard map. Moves that began together arrive in it, and share one restart.
 const CHECK_EVERY: Duration = Duration::from_millis(250);

@@ -8,23 +8,22 @@ use std::{
     time::Duration,
 };
 
-use api_client::{
-    Error, Result,
-    peer::{Claim, Member},
+use agent_keeper::{Child, Program};
+use agent_relay::{
+    Backend, Backends, OwnedKey,
+    custody::{ALL, Custody, Gate, Purpose},
 };
+use api_client::{Error, Result, peer::Member};
 use futures::FutureExt as _;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
 use super::{
-    child::Child,
-    keeper::order::Program,
     memory::{Mark, Memory},
     unsaved::{describe_failed_stop, report_unsaved},
     upstream::{Ending, Upstream, Upstreams},
 };
 use crate::{
-    custody::{ALL, Custody, Gate, Purpose},
     health::{Check, Sickness},
     options::{AgentOptions, Cache},
     telemetry::{self, Figures},
@@ -64,14 +63,18 @@ enum State {
     Stopped,
 }
 
-impl Upstreams for Service {
-    fn for_key(&self, key: Option<(&Claim, u64)>) -> Option<Arc<Upstream>> {
-        if let Some((memory, (claim, hash))) = self.memory.as_ref().zip(key) {
-            memory.lock().touch(&claim.shard.namespace, hash, claim.range);
+impl Backends for Service {
+    fn find(&self, key: Option<OwnedKey<'_>>) -> Backend {
+        if let Some((memory, key)) = self.memory.as_ref().zip(key) {
+            memory
+                .lock()
+                .touch(&key.claim.shard.namespace, key.hash, key.claim.range);
         }
-        (*self.state.borrow() == State::Ready).then(|| Arc::clone(&self.upstream))
+        Upstream::backend(self.is_ready().then_some(&self.upstream))
     }
+}
 
+impl Upstreams for Service {
     fn telemetry(&self) -> Figures {
         telemetry::sum([&self.upstream.telemetry])
     }
@@ -103,7 +106,7 @@ impl Service {
 
     /// Starts the command, and waits until it is healthy.
     pub async fn start(&self) -> Result<()> {
-        let (address, program) = (&self.upstream.address, &self.command[0]);
+        let (address, program) = (&self.upstream.way.address, &self.command[0]);
         if Check::Tcp.run(&self.upstream.client, address).await.is_ok() {
             let detail = format!("cannot start `{program}`: another process listens on {address}");
             return Err(Error::invalid(
@@ -221,6 +224,10 @@ impl Service {
             child.stop(Duration::ZERO).await;
         }
         self.stop().await;
+    }
+
+    pub fn is_ready(&self) -> bool {
+        *self.state.borrow() == State::Ready
     }
 
     pub fn is_stopped(&self) -> bool {

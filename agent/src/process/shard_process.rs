@@ -2,6 +2,8 @@
 
 use std::{collections::BTreeMap, sync::Arc};
 
+use agent_keeper::Child;
+use agent_relay::custody::{Gate, Purpose};
 use api_client::{
     peer::{Serving, Shard},
     shards::Token,
@@ -11,13 +13,11 @@ use parking_lot::Mutex;
 use tokio::{sync::Semaphore, time::timeout};
 
 use super::{
-    child::Child,
     launcher::{Job, Launcher, RESTART_DELAY, Run, STABLE_AFTER},
     pool::StopOrders,
     unsaved::report_unsaved,
     upstream::{Ending, Upstream},
 };
-use crate::custody::{Gate, Purpose};
 
 /// The parts that all processes with requests share.
 pub(super) struct Routes {

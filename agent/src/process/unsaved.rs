@@ -2,12 +2,11 @@
 
 use std::time::Duration;
 
+use agent_keeper::{KILLED, signals::stop_signal};
+use agent_relay::Throttle;
 use api_client::{peer::Member, shards::HashRange};
 use libc::{SIGINT, SIGTERM};
 use parking_lot::Mutex;
-
-use super::keeper::{KILLED, signals::stop_signal};
-use crate::log::Throttle;
 
 /// Writes to the log, and to the mesh for `mesh status` and `mesh why`. Waits a few seconds at most.
 pub(super) async fn report_unsaved(member: &Member, namespace: &str, keys: &[HashRange], why: &str) {

@@ -2,14 +2,14 @@
 
 use std::{fmt, sync::Arc, time::Duration};
 
-use agent_store::Gate;
-use api_client::peer::Claim;
+use agent_keeper::Child;
+use agent_relay::{Backend, Backends, Client, Filter, Refusal, Visit};
+use agent_store::Withheld;
 use tokio::time::{Instant, timeout};
 
-use super::{child::Child, ports::Port};
+use super::{launcher::Job, ports::Port};
 use crate::{
-    health::{HealthOptions, OnStall, Progress, Sickness},
-    http::client::Client,
+    health::{HealthOptions, History, OnStall, Sickness},
     telemetry::{Figures, Telemetry},
 };
 
@@ -21,24 +21,18 @@ const START_PAUSE_MAX: Duration = Duration::from_millis(25);
 const SLOW_START: Duration = Duration::from_secs(10);
 
 /// The processes of an agent.
-pub(crate) trait Upstreams: Send + Sync {
-    /// Returns the process for a request with this claim and key hash, if it is ready.
-    fn for_key(&self, key: Option<(&Claim, u64)>) -> Option<Arc<Upstream>>;
-
+pub(crate) trait Upstreams: Backends {
     /// Returns the sums of the figures that the processes report.
     fn telemetry(&self) -> Figures;
 }
 
 pub(crate) struct Upstream {
-    pub address: String,
+    pub way: Arc<agent_relay::Upstream>,
     /// The client for health checks and hooks.
     pub client: Client,
-    pub requests: Client,
-    pub progress: Arc<Progress>,
     pub telemetry: Telemetry,
+    history: History,
     health: HealthOptions,
-    /// A request that still knows this address must not reach a later process there.
-    _port: Option<Port>,
 }
 
 /// The reason why a process cannot go on.
@@ -59,24 +53,50 @@ impl fmt::Display for Ending {
 
 impl Upstream {
     pub fn new(address: String, health: &HealthOptions) -> Arc<Self> {
-        Self::with_port(address, None, Client::plain(), health)
-    }
-
-    pub(super) fn on_port(port: Port, gate: Option<Gate>, health: &HealthOptions) -> Arc<Self> {
-        let address = format!("127.0.0.1:{}", port.number);
-        Self::with_port(address, Some(port), Client::behind(gate), health)
-    }
-
-    fn with_port(address: String, port: Option<Port>, requests: Client, health: &HealthOptions) -> Arc<Self> {
-        Arc::new(Self {
+        let way = agent_relay::Upstream {
             address,
-            client: Client::own(),
-            requests,
+            requests: Client::behind(None),
             progress: Arc::default(),
+            fence: None,
+            reservation: None,
+        };
+        Self::with_way(way, health)
+    }
+
+    pub(super) fn on_port(port: Port, job: &Job, health: &HealthOptions) -> Arc<Self> {
+        let filter = job
+            .gate
+            .clone()
+            .map(|gate| -> Filter { Box::new(move |stream| Box::new(Withheld::new(stream, gate.clone()))) });
+        let way = agent_relay::Upstream {
+            address: format!("127.0.0.1:{}", port.number),
+            requests: Client::behind(filter),
+            progress: Arc::default(),
+            fence: job.fence.clone(),
+            reservation: Some(Box::new(port)),
+        };
+        Self::with_way(way, health)
+    }
+
+    fn with_way(way: agent_relay::Upstream, health: &HealthOptions) -> Arc<Self> {
+        Arc::new(Self {
+            way: Arc::new(way),
+            client: Client::own(),
             telemetry: Telemetry::default(),
+            history: History::default(),
             health: health.clone(),
-            _port: port,
         })
+    }
+
+    /// Returns the backend for a process that is ready, or else is missing.
+    pub(super) fn backend(ready: Option<&Arc<Self>>) -> Backend {
+        match ready {
+            Some(ready) => Backend::Ready(Visit {
+                upstream: Arc::clone(&ready.way),
+                guard: Box::new(()),
+            }),
+            None => Backend::Refused(Refusal::NotRunning),
+        }
     }
 
     /// Waits until a new process is healthy.
@@ -84,7 +104,7 @@ impl Upstream {
         let began = Instant::now();
         let limit = self.health.start_timeout;
         let mut has_warned = false;
-        while let Err(why) = self.health.health.run(&self.client, &self.address).await {
+        while let Err(why) = self.health.health.run(&self.client, &self.way.address).await {
             let pause = (began.elapsed() / START_PAUSE_DIVISOR).clamp(START_PAUSE_MIN, START_PAUSE_MAX);
             if let Ok(code) = timeout(pause, child.exited()).await {
                 return Err(format!("it exited with code {code} before it was healthy"));
@@ -97,7 +117,7 @@ impl Upstream {
                 tracing::warn!(%why, "the service is not healthy yet; the agent waits up to {limit:?} for it");
             }
         }
-        self.progress.reset();
+        self.history.reset();
         Ok(())
     }
 
@@ -105,7 +125,7 @@ impl Upstream {
     pub(super) async fn ending(&self, child: &Child, on_stall: OnStall<'_>) -> Ending {
         let watch = self
             .health
-            .watch(&self.client, &self.address, &self.progress, &self.telemetry, on_stall);
+            .watch(&self.client, &self.way, &self.history, &self.telemetry, on_stall);
         tokio::select! {
             biased;
             code = child.exited() => Ending::Exited(code),

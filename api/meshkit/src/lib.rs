@@ -1,7 +1,7 @@
 #![doc = include_str!("../README.md")]
 
 #[cfg(feature = "tower")]
-pub use agent::layer;
+pub use agent_relay::layer;
 pub use api_client::{
     peer::{Claim, Duty, Hold, Join, Listener, Member, ReadClaim, ShardKey},
     shards::{Token, key_hash, shard_of},

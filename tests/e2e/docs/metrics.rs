@@ -96,7 +96,7 @@ fn metrics_page_is_up_to_date() {
     scrapes += &metric_events::of_regions();
     let mut metrics = parse(&scrapes);
 
-    let folders = ["agent/src", "api/server/src", "node/src", "controllers/src"];
+    let folders = ["agent/relay/src", "api/server/src", "node/src", "controllers/src"];
     let mut missed = folders.map(|folder| declared(&root().join(folder))).concat();
     missed.retain(|name| !metrics.contains_key(name.as_str()));
     assert!(

@@ -7,10 +7,11 @@ use std::{
     time::Duration,
 };
 
+use agent_keeper::Child;
+use agent_relay::Socket;
 use agent_store::{ErrorKind, KeyFolder, KeyName};
 use api_client::peer::{Claim, Member};
 use futures::{FutureExt as _, future::OptionFuture};
-use http::HeaderValue;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
 use prometheus_client::metrics::gauge::Gauge;
 use tokio::{
@@ -20,10 +21,8 @@ use tokio::{
 
 use super::{KeyRefusal, Keys, storage::explain, table::Id};
 use crate::{
-    http::sockets::Socket,
     options::{FOLDER_PLACEHOLDER, KEY_PLACEHOLDER},
     process::{
-        child::Child,
         launcher::{Job, Run, STABLE_AFTER, START_TURN_MAX},
         pool::StopOrders,
         upstream::{Ending, Upstream},
@@ -49,7 +48,6 @@ const ESCAPED_IN_URL: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').re
 /// The parts of a healthy process that its requests need.
 pub(super) struct Server {
     pub upstream: Arc<Upstream>,
-    pub fence: Option<HeaderValue>,
     pub has_visit: Notify,
 }
 
@@ -59,8 +57,6 @@ pub(super) struct KeyProcess {
     key: Vec<u8>,
     name: KeyName,
     claim: Claim,
-    /// Two runs can share a token, and a write of the first can arrive late. So the run's number follows the token.
-    fence: String,
     job: Job,
 }
 
@@ -89,6 +85,7 @@ impl KeyProcess {
     pub fn new(keys: &Arc<Keys>, member: &Member, id: Id, name: KeyName, claim: Claim) -> Self {
         let key = name.key();
         let (_, run_number) = id;
+        // Two runs can share a token, and a write of the first can arrive late. So the run's number follows the token.
         let fence = format!("{}{run_number:020}", claim.token.fence());
         let custody = &keys.launcher.custody;
         let job = Job {
@@ -106,6 +103,7 @@ impl KeyProcess {
             ],
             needs_lease: custody.is_exclusive,
             gate: None,
+            fence: fence.parse().ok(),
         };
 
         Self {
@@ -114,7 +112,6 @@ impl KeyProcess {
             key,
             name,
             claim,
-            fence,
             job,
         }
     }
@@ -210,14 +207,13 @@ impl KeyProcess {
 
         let server = Arc::new(Server {
             upstream,
-            fence: self.fence.parse().ok(),
             has_visit: Notify::new(),
         });
         let now = *current.awake_since.insert(Instant::now());
         self.keys.table.lock().mark_awake(self.id, Arc::clone(&server), now);
         tracing::info!(
             key = self.name.as_str(),
-            address = server.upstream.address,
+            address = server.upstream.way.address,
             "the key is awake"
         );
 
@@ -328,7 +324,7 @@ impl KeyProcess {
             sleep(CHECKS_REVIEWED_EVERY).await;
             // A later visit must wake the checks again, and an earlier one must not.
             server.has_visit.notified().now_or_never();
-            if self.keys.table.lock().count_visits(self.id) == 0 && !server.upstream.progress.owes_response() {
+            if self.keys.table.lock().count_visits(self.id) == 0 && !server.upstream.way.progress.owes_response() {
                 return;
             }
         }

@@ -2,18 +2,15 @@
 
 use std::{collections::VecDeque, io, path::PathBuf, sync::Arc, time::Duration};
 
+use agent_keeper::{Child, Program};
+use agent_relay::{Reporter, Throttle};
 use agent_store::{Claim, Error, Folders, KeyFolder, KeyName, OUTPUT_FILE, OnSync, Result, Settings};
 use api_client::peer::Member;
 use parking_lot::Mutex;
 use statemachine_rules::{FAILED_SYNCS, REFUSED_DELETIONS, SYNC_MS};
 use tokio::time::Instant;
 
-use crate::{
-    log::Throttle,
-    process::{child::Child, keeper::order::Program},
-    report::Reporter,
-    telemetry::Figures,
-};
+use crate::telemetry::Figures;
 
 /// The figures for the status cover this time, in steps of a second.
 const FIGURES_COVER: Duration = Duration::from_secs(60);

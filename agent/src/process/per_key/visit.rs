@@ -2,48 +2,27 @@
 
 use std::sync::{Arc, atomic::Ordering};
 
-use futures::future::BoxFuture;
-use http::{HeaderValue, StatusCode};
+use agent_relay::{Cause, Fault, Guard};
+use http::StatusCode;
 use tokio::{sync::watch, time::Instant};
 
 use super::{Keys, key_process::Server, table::Id};
-use crate::{
-    process::upstream::Upstream,
-    report::{Cause, Fault},
-};
-
-/// The answer to a request for a key's process.
-pub(crate) enum Wake {
-    Now(Visit),
-    /// The request should ask again once this resolves. It keeps the result until then, so that the key is not idle.
-    Later(BoxFuture<'static, Option<Waiter>>),
-}
 
 /// A request or stream at a key's process. The key is not idle until this is dropped.
 pub(crate) struct Visit {
     keys: Arc<Keys>,
     id: Id,
-    server: Arc<Server>,
 }
 
 impl Visit {
     /// The table must have counted the visit.
-    pub(super) fn new(keys: &Arc<Keys>, id: Id, server: Arc<Server>) -> Self {
+    pub(super) fn begin(keys: &Arc<Keys>, id: Id, server: &Server) -> agent_relay::Visit {
         server.has_visit.notify_one();
-        Self {
-            keys: Arc::clone(keys),
-            id,
-            server,
+        let keys = Arc::clone(keys);
+        agent_relay::Visit {
+            upstream: Arc::clone(&server.upstream.way),
+            guard: Box::new(Self { keys, id }),
         }
-    }
-
-    pub fn upstream(&self) -> Arc<Upstream> {
-        Arc::clone(&self.server.upstream)
-    }
-
-    /// Returns the fence of the process's run.
-    pub fn fence(&self) -> Option<HeaderValue> {
-        self.server.fence.clone()
     }
 }
 
@@ -69,9 +48,9 @@ impl Waiter {
         }
     }
 
-    pub(super) async fn after(self, mut changes: watch::Receiver<()>) -> Self {
+    pub(super) async fn after(self, mut changes: watch::Receiver<()>) -> Guard {
         changes.changed().await.ok();
-        self
+        Box::new(self)
     }
 }
 

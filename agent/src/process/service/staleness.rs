@@ -5,6 +5,7 @@
 
 use std::{future::pending, sync::Arc, time::Duration};
 
+use agent_relay::custody::{KEYS, Purpose};
 use api_client::{
     peer::{Shard, StopReason},
     shards::Token,
@@ -12,10 +13,7 @@ use api_client::{
 use tokio::time::sleep;
 
 use super::Service;
-use crate::{
-    custody::{KEYS, Purpose},
-    process::memory::{Mark, Memory},
-};
+use crate::process::memory::{Mark, Memory};
 
 const CHECK_EVERY: Duration = Duration::from_millis(50);
 
