@@ -49,7 +49,7 @@ const FREE_BYTES_ENOUGH: u64 = 5 << 30;
 
 pub(crate) struct Cache {
     root: PathBuf,
-    /// Another agent's are known from the last [`Cache::scan`].
+    /// The sleeping folders by their slots. The folders of other agents are known only from the last [`Cache::scan`].
     sleepers: Mutex<HashMap<PathBuf, Sleeper>>,
 }
 
@@ -69,7 +69,7 @@ struct Note {
     chain_pieces: u64,
     chain_bytes: u64,
     bytes: u64,
-    /// The folder was never synced, so it may differ from its stamps after a power cut.
+    /// The kernel's boot id. The folder was never synced, so after a reboot its files may differ from their stamps.
     boot: String,
     seed: u64,
 }
@@ -98,18 +98,10 @@ impl Cache {
     /// Finds the sleeping folders, and removes what killed processes have left.
     pub fn scan(&self) {
         let mut sleepers = HashMap::new();
-        for path in fs::read_dir(&self.root)
-            .into_iter()
-            .flatten()
-            .flatten()
-            .map(|entry| entry.path())
-        {
+        for path in paths_in(&self.root) {
             if let Some(sleeper) = Sleeper::read(&path) {
                 sleepers.insert(path, sleeper);
-            } else if path
-                .file_name()
-                .is_some_and(|name| name.as_encoded_bytes().starts_with(TRASH.as_bytes()))
-            {
+            } else if is_trash(&path) {
                 remove(&path);
             } else if key_of_slot(&path).is_some() {
                 self.remove_slot_if(&path, |sleeper| sleeper.is_none());
@@ -134,7 +126,9 @@ impl Cache {
             // The next scan tries again.
             Ok(_) | Err(_) => return,
         };
-        trash.inspect(|trash| remove(trash)).ok();
+        if let Ok(trash) = trash {
+            remove(&trash);
+        }
     }
 
     fn move_to_trash(&self, path: &Path) -> io::Result<PathBuf> {
@@ -148,13 +142,11 @@ impl Cache {
         let share = disk.f_blocks * disk.f_frsize / SHARE_OF_DISK;
         let lacking = (share.min(FREE_BYTES_ENOUGH) + wanted_bytes).saturating_sub(disk.f_bavail * disk.f_frsize);
 
-        let (mut count, mut bytes) = {
-            let sleepers = self.sleepers.lock();
-            (
-                sleepers.len(),
-                sleepers.values().map(|sleeper| sleeper.bytes).sum::<u64>(),
-            )
-        };
+        let known = self.sleepers.lock();
+        let mut count = known.len();
+        let mut bytes: u64 = known.values().map(|sleeper| sleeper.bytes).sum();
+        drop(known);
+
         let bytes_max = share.min(bytes.saturating_sub(lacking));
         if count <= SLEEPERS_MAX && bytes <= bytes_max {
             return;
@@ -167,7 +159,8 @@ impl Cache {
                 break;
             }
             self.remove(&sleeper);
-            (count, bytes) = (count.saturating_sub(1), bytes.saturating_sub(sleeper.bytes));
+            count = count.saturating_sub(1);
+            bytes = bytes.saturating_sub(sleeper.bytes);
         }
     }
 
@@ -217,6 +210,17 @@ fn lock(path: &Path) -> io::Result<Option<File>> {
     Ok(path.metadata().is_ok_and(|now| now.ino() == inode).then_some(folder))
 }
 
+/// Lists a folder, as far as it can be read.
+fn paths_in(folder: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    let entries = fs::read_dir(folder).into_iter().flatten().flatten();
+    entries.map(|entry| entry.path())
+}
+
+fn is_trash(path: &Path) -> bool {
+    let name = path.file_name().unwrap_or_default();
+    name.as_encoded_bytes().starts_with(TRASH.as_bytes())
+}
+
 fn key_of_slot(path: &Path) -> Option<KeyName> {
     KeyName::parse(path.file_name()?.to_str()?.rsplit_once('.')?.0)
 }
@@ -245,13 +249,7 @@ fn walk(top: &Path, mut visit: impl FnMut(&Path, &fs::Metadata)) {
         let Ok(found) = path.symlink_metadata() else { continue };
         visit(&path, &found);
         if found.is_dir() {
-            paths.extend(
-                fs::read_dir(path)
-                    .into_iter()
-                    .flatten()
-                    .flatten()
-                    .map(|entry| entry.path()),
-            );
+            paths.extend(paths_in(&path));
         }
     }
 }
@@ -297,7 +295,7 @@ pub(crate) struct Kept {
     pub piece: PieceName,
     pub tree: Tree,
     pub chain: Chain,
-    /// The look that proves that the folder still has it.
+    /// The comparison that proves that the folder still has this state.
     pub proof: Sweep,
 }
 

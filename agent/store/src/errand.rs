@@ -85,15 +85,15 @@ impl Folders {
 
         // The last piece says that the result is final.
         run.check_final()?;
-        run.store_state(if kind == Kind::Index { Kind::Pin } else { kind }, tree)
-            .await
-            .map(drop)
+        let last_kind = if kind == Kind::Index { Kind::Pin } else { kind };
+        run.store_state(last_kind, tree).await.map(drop)
     }
 
+    /// Restores the key's databases of 0.5.0 into a slot, and stores them as a piece.
     async fn convert(&self, run: &mut Run, old: &OldKey) -> Result<Tree> {
         let slot = self.take_slot(&run.key).await?;
-        let empty_slot = Arc::clone(&slot);
-        off_runtime(move || empty_slot.clear(0)).await?;
+        let stale_slot = Arc::clone(&slot);
+        off_runtime(move || stale_slot.clear(0)).await?;
         old.restore(&self.store, &slot.dir(), slot.path(), &self.run_program, &|_| true)
             .await?;
 

@@ -7,7 +7,7 @@ use tokio::{sync::Notify, time::Instant};
 
 use crate::{
     Bind, Claim, Error, ErrorKind, FileName, KeyFolder, KeyName, OnSync, Result, RunProgram, Store, User,
-    cache::{Cache, Kept, Slot},
+    cache::{Cache, Slot},
     capture::{Folder, Watcher},
     error::OnDisk as _,
     history::{Chain, Pieces, State, explain_damage},
@@ -137,10 +137,13 @@ impl Folders {
         let woken = async {
             let (beginning, disk) = tokio::join!(self.begin(key, claim), self.look_at_disk(key));
             let mut beginning = beginning?;
-            let (slot, kept) = match disk.and_then(|(slot, kept)| slot.forget().map(|()| (slot, kept))) {
+            let (slot, kept) = match disk {
                 Ok(disk) => disk,
                 Err(error) => return Err(self.give_up(&beginning.run, error).await),
             };
+            if let Err(error) = slot.forget() {
+                return Err(self.give_up(&beginning.run, error).await);
+            }
 
             if beginning.has_errand() {
                 self.do_errand(beginning).await?;
@@ -160,7 +163,7 @@ impl Folders {
     /// Takes the orders that wait for a key, without a process. The key's last run here must have ended.
     ///
     /// # Errors
-    /// Those of [`Folders::wake`].
+    /// The store or the local disk fails, the key's copy is damaged, or the claim has ended.
     pub async fn take_orders(&self, key: &KeyName, claim: &Claim, on_sync: &OnSync) -> Result<()> {
         let began = Instant::now();
         let taken = async {
@@ -176,10 +179,18 @@ impl Folders {
         result
     }
 
+    /// Follows rules 1 and 2 of a [run](crate::run), and finds the key's orders and its data of 0.5.0.
     async fn begin(&self, key: &KeyName, claim: &Claim) -> Result<Beginning> {
-        let (store, identity) = (&self.store, self.identity.check());
-        let (checked, pieces, orders) = tokio::join!(identity, Pieces::list(store, key), orders::of_key(store, key));
-        let (pieces, mut orders) = (checked.and(pieces)?, orders?);
+        let store = &self.store;
+        let (checked, pieces, orders) = tokio::join!(
+            self.identity.check(),
+            Pieces::list(store, key),
+            orders::of_key(store, key)
+        );
+        checked?;
+        let pieces = pieces?;
+        let mut orders = orders?;
+
         let run = Run::begin(store, key, claim, &pieces).await?;
 
         let mut old = None;
@@ -216,8 +227,11 @@ impl Folders {
             None => {
                 let state = State::of_head(&self.store, &run.key, &mut pieces).await?;
                 run.chain = state.chain;
-                let (empty_slot, bytes) = (Arc::clone(&slot), state.tree.size().blocks * BLOCK_BYTES);
-                off_runtime(move || empty_slot.clear(bytes)).await?;
+
+                let bytes = state.tree.size().blocks * BLOCK_BYTES;
+                let stale_slot = Arc::clone(&slot);
+                off_runtime(move || stale_slot.clear(bytes)).await?;
+
                 let tree = restore(&self.store, &run.key, state, &slot.dir()).await?;
                 self.folder_in(&slot, tree)?
             }
@@ -245,30 +259,34 @@ impl Folders {
         Ok(local)
     }
 
-    /// Takes a slot, with the folder that it has kept if that is unchanged. It may still be stale.
+    /// Takes a slot, with the folder that it has kept if that is unchanged. Another machine may have written since.
     async fn look_at_disk(self: &Arc<Self>, key: &KeyName) -> Result<(Arc<Slot>, Option<Reusable>)> {
-        let (this, slot) = (Arc::clone(self), self.take_slot(key).await?);
-        let check = move |slot: &Slot| {
-            let Kept {
-                piece,
-                tree,
-                chain,
-                proof,
-            } = slot.kept()?;
-            // A folder that cannot be read is fetched anew, like one that has changed.
-            let mut folder = this.folder_in(slot, tree).ok()?;
-            folder.owe(proof);
-            folder.is_unchanged().ok()?.then_some(Reusable { folder, piece, chain })
-        };
-        Ok(off_runtime(move || {
-            let reusable = check(&slot);
-            (slot, reusable)
+        let slot = self.take_slot(key).await?;
+        let this = Arc::clone(self);
+        off_runtime(move || {
+            let reusable = this.find_reusable(&slot);
+            Ok((slot, reusable))
         })
-        .await)
+        .await
+    }
+
+    /// Returns `None` if the slot has no folder, or if its folder has changed or cannot be read. It blocks.
+    fn find_reusable(&self, slot: &Slot) -> Option<Reusable> {
+        let kept = slot.kept()?;
+        let mut folder = self.folder_in(slot, kept.tree).ok()?;
+        folder.owe(kept.proof);
+
+        let is_unchanged = folder.is_unchanged().ok()?;
+        is_unchanged.then_some(Reusable {
+            folder,
+            piece: kept.piece,
+            chain: kept.chain,
+        })
     }
 
     pub(crate) async fn take_slot(&self, key: &KeyName) -> Result<Arc<Slot>> {
-        let (cache, key) = (Arc::clone(&self.cache), key.clone());
+        let cache = Arc::clone(&self.cache);
+        let key = key.clone();
         off_runtime(move || cache.take(&key)).await.map(Arc::new)
     }
 

@@ -24,7 +24,8 @@ struct Samples {
 }
 
 fn samples() -> Samples {
-    let (disk, key) = (tempfile::tempdir().unwrap(), KeyName::of(b"k").unwrap());
+    let disk = tempfile::tempdir().unwrap();
+    let key = KeyName::of(b"k").unwrap();
     let dir = disk.path();
     fs::create_dir_all(dir.join("a/b")).unwrap();
     fs::write(dir.join("a/b/file"), [7; 20_000]).unwrap();

@@ -94,37 +94,46 @@ impl Gate {
             0 => is_planted("show-without-check"),
             _ => is_planted("answer-without-check"),
         };
-        (has_claim || had_claim || skips_check)
-            .then_some(())
-            .ok_or_else(Error::claim_ended)
+        if has_claim || had_claim || skips_check {
+            Ok(())
+        } else {
+            Err(Error::claim_ended())
+        }
     }
 
     async fn wait_for_sync(&self, ticket: Ticket) -> Result<()> {
         let mut updates = self.0.progress.subscribe();
-        let why = loop {
+        loop {
             let deadline = {
                 let progress = updates.borrow_and_update();
-                let deadline = progress
-                    .advanced_at
-                    .map_or(ticket.arrived_at, |at| at.max(ticket.arrived_at));
-                let deadline = deadline + self.0.patience;
-                match &progress.failure {
-                    _ if progress.stored_sync >= ticket.sync => return Ok(()),
-                    _ if !progress.is_closed && Instant::now() < deadline => deadline,
-                    Some(failure) if failure.hint().is_empty() => break failure.detail().to_owned(),
-                    Some(failure) => break format!("{failure}; {}", failure.hint()),
-                    None if progress.is_closed => break "the key's process has stopped".to_owned(),
-                    None => break format!("the store has not confirmed them within {:?}", self.0.patience),
+                if progress.stored_sync >= ticket.sync {
+                    return Ok(());
                 }
+
+                let advanced_at = progress.advanced_at.unwrap_or(ticket.arrived_at);
+                let deadline = advanced_at.max(ticket.arrived_at) + self.0.patience;
+                if progress.is_closed || Instant::now() >= deadline {
+                    return Err(self.explain_refusal(&progress));
+                }
+                deadline
             };
-            // The next turn finds out which of the two has happened.
+            // The next turn finds out if a sync has ended, or the deadline has passed.
             timeout_at(deadline, updates.changed()).await.ok();
+        }
+    }
+
+    fn explain_refusal(&self, progress: &Progress) -> Error {
+        let why = match &progress.failure {
+            Some(failure) if failure.hint().is_empty() => failure.detail().to_owned(),
+            Some(failure) => format!("{failure}; {}", failure.hint()),
+            None if progress.is_closed => "the key's process has stopped".to_owned(),
+            None => format!("the store has not confirmed them within {:?}", self.0.patience),
         };
-        Err(Error::new(
+        Error::new(
             ErrorKind::Store,
             format!("cannot store the key's last changes: {why}"),
             "",
-        ))
+        )
     }
 
     /// Waits until some output needs a sync.
@@ -137,14 +146,14 @@ impl Gate {
         self.0.has_had_output.swap(false, Ordering::Relaxed)
     }
 
-    /// Returns the sync's number.
+    /// Notes that a sync begins, and returns its number.
     pub(crate) fn begin_sync(&self) -> u64 {
         let mut begun = self.0.syncs_begun.lock();
         *begun += 1;
         *begun
     }
 
-    /// Lets output wait on, so that a large upload can be acknowledged.
+    /// Extends the deadline of the waiting output, so that a large upload can be acknowledged.
     pub(crate) fn note_progress(&self) {
         self.0.progress.send_if_modified(|progress| {
             progress.advanced_at = Some(Instant::now());

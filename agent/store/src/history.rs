@@ -79,11 +79,8 @@ impl Pieces {
                 self.highest_run = self.highest_run.max(reservation.run);
                 self.unread.push_back(Item::Reservation(reservation));
             } else if let Some(piece) = PieceName::parse(name) {
-                if self
-                    .last_listed
-                    .replace(piece.place)
-                    .is_some_and(|last| last < piece.place)
-                {
+                let last_listed = self.last_listed.replace(piece.place);
+                if last_listed.is_some_and(|last| last < piece.place) {
                     let detail = "cannot use the store: it does not list its objects in the order of their names";
                     return Err(Error::new(
                         ErrorKind::Invalid,
@@ -137,11 +134,13 @@ impl Pieces {
     /// Returns the pieces that the state of the last step needs, oldest first.
     pub async fn chain_of(&mut self, mut piece: PieceName) -> Result<Vec<PieceName>> {
         let mut chain = vec![piece];
-        while let Some(before) = piece.before.filter(|_| !piece.is_base()) {
+        while !piece.is_base()
+            && let Some(before) = piece.before
+        {
             match self.next_in_history().await? {
                 Some(step) if step.missing.is_none() => piece = step.piece,
                 after_gap => {
-                    // A search may go on with that one.
+                    // A search for the last good moment goes on with the piece after the gap.
                     if let Some(step) = after_gap {
                         self.unread.push_front(Item::Piece(step.piece));
                         self.wanted = Some(before);
@@ -214,9 +213,8 @@ impl State {
         let mut reader = Reader::default();
         let mut kept_bytes = 0;
         while let Some((piece, object)) = objects.try_next().await? {
-            state
-                .chain
-                .add(piece.kind, object.as_ref().map_or(0, Vec::len) as u64, 0);
+            let object_bytes = object.as_ref().map_or(0, |object| object.len());
+            state.chain.add(piece.kind, object_bytes as u64, 0);
             let Some(object) = object else { continue };
 
             let data;

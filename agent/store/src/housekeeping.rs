@@ -26,7 +26,7 @@ use crate::{
 
 /// Each look is a call to the store, which may cost money.
 const LOOK_EVERY: Duration = Duration::from_secs(3);
-/// All agents see the notice of a deletion in this time. One that has not looked for half of it reviews all its folders.
+/// All agents see the notice of a deletion in this time. An agent that has not looked for half of it reviews all its folders.
 const NOTICE_STAYS_FOR: Duration = Duration::from_secs(60);
 const PROBE_EVERY: Duration = Duration::from_secs(3_600);
 const PROBE_AFTER_FAILURE: Duration = Duration::from_secs(30);
@@ -36,7 +36,7 @@ const SWEEP_PAUSE_MIN: Duration = Duration::from_secs(1);
 const FIRST_SWEEP_WITHIN: Duration = Duration::from_secs(3_600);
 const KEYS_AT_ONCE: usize = 4;
 
-/// The first page of the store's orders. The others follow once those have been taken.
+/// The first page of the store's orders. Further orders move up into that page as the first ones are taken.
 #[derive(Clone, Default)]
 struct Look {
     orders: Vec<Order>,
@@ -70,10 +70,12 @@ impl Folders {
             if let Ok(Some(page)) = self.store.listing(ORDERS, PAGE_OBJECTS).next_page().await {
                 // Only this clock goes on while the machine is suspended.
                 let last_ms = std::mem::replace(&mut looked_at_ms, self.store.now_ms());
+                let pause = Duration::from_millis(looked_at_ms.abs_diff(last_ms));
                 looks.send_modify(|look| {
                     look.orders = Vec::from_iter(page.iter().filter_map(|object| Order::parse(&object.name)));
-                    look.gaps +=
-                        u64::from(Duration::from_millis(looked_at_ms.abs_diff(last_ms)) > NOTICE_STAYS_FOR / 2);
+                    if pause > NOTICE_STAYS_FOR / 2 {
+                        look.gaps += 1;
+                    }
                 });
 
                 let mut releases = Vec::from_iter(page.into_iter().map(|object| object.name));
@@ -179,7 +181,8 @@ impl Folders {
     }
 
     async fn drop_deleted(&self, keys: &BTreeSet<KeyName>) -> Result<()> {
-        let (cache, deleted) = (Arc::clone(&self.cache), keys.clone());
+        let cache = Arc::clone(&self.cache);
+        let deleted = keys.clone();
         off_runtime(move || deleted.iter().for_each(|key| cache.remove_unsaved(key))).await;
         self.review_folders(Some(keys)).await
     }
@@ -210,7 +213,11 @@ impl Folders {
             .try_for_each_concurrent(KEYS_AT_ONCE, review)
             .await?;
 
-        for (key, age) in unsaved.into_iter().filter(|_| keys.is_none()) {
+        // Only a review of all folders can follow a missed notice of a deletion.
+        if keys.is_some() {
+            return Ok(());
+        }
+        for (key, age) in unsaved {
             if self.has_deletion_within(&key, age).await? {
                 let cache = Arc::clone(&self.cache);
                 off_runtime(move || cache.remove_unsaved(&key)).await;

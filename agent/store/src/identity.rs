@@ -64,12 +64,19 @@ impl Records {
             Vec::from_iter(names.map(str::to_owned))
         };
         let is_word = |text: &str| !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_hexdigit());
-        let (mut ids, mut users) = (with(STORE), with(USER));
+
+        let mut ids = with(STORE);
         ids.retain(|id| is_word(id) && id.len() == 32);
+        let mut users = with(USER);
         users.retain(|user| {
             !user.contains(['/', ' ']) && user.rsplitn(3, '.').take(2).filter(|part| is_word(part)).count() == 2
         });
         Ok(Self { ids, users })
+    }
+
+    /// Returns true if the store has this user, and no other.
+    fn names_only(&self, user: &str) -> bool {
+        !self.users.is_empty() && self.users.iter().all(|other| is_same(other, user))
     }
 }
 
@@ -101,14 +108,15 @@ impl Identity {
         let Some((id, user)) = accepted else {
             return self.accepted.get_or_try_init(|| self.register()).await.map(drop);
         };
-        let names = |user: &str| !records.users.is_empty() && records.users.iter().all(|other| is_same(other, user));
+
         if records.ids.contains(id) {
+            if records.names_only(user) {
+                return Ok(());
+            }
+
             // This agent may have lived through a restore of its mesh, whose new agents have taken the store over.
-            if names(user)
-                || (self.bind)(String::new())
-                    .await
-                    .is_ok_and(|now| names(&self.record(&now)))
-            {
+            let binding = (self.bind)(String::new()).await;
+            if binding.is_ok_and(|binding| records.names_only(&self.record(&binding))) {
                 return Ok(());
             }
             take(&mut *self.release.lock()).cancel();
@@ -226,9 +234,17 @@ impl Identity {
     }
 }
 
+/// Returns true if two records name one namespace, and their lineages are equal or one is unknown.
 fn is_same(user: &str, other: &str) -> bool {
-    let parts = user.rsplit_once('.').zip(other.rsplit_once('.'));
-    parts.is_some_and(|(one, two)| one.0 == two.0 && (one.1 == two.1 || [one.1, two.1].contains(&ANY_LINEAGE)))
+    let Some((namespace, lineage)) = user.rsplit_once('.') else {
+        return false;
+    };
+    let Some((other_namespace, other_lineage)) = other.rsplit_once('.') else {
+        return false;
+    };
+
+    let is_unknown = lineage == ANY_LINEAGE || other_lineage == ANY_LINEAGE;
+    namespace == other_namespace && (lineage == other_lineage || is_unknown)
 }
 
 async fn old_users(store: &Store) -> Result<Vec<String>> {

@@ -109,7 +109,7 @@ impl KeyFolder {
     /// `is_awaited` returns true while the key's next owner waits for this, although the key can no longer be claimed.
     ///
     /// # Errors
-    /// They may not be stored. The folder is then set aside, and the error names its place.
+    /// The last changes may not be stored. The folder is then set aside, and the error names its place.
     pub async fn finish(mut self, within: Duration, is_awaited: Claim) -> Result<()> {
         self.stop.cancel();
         let mut syncer = match std::mem::replace(&mut self.stage, Stage::Ended) {
@@ -123,13 +123,17 @@ impl KeyFolder {
 
         // A failure here leaves a longer chain or an empty object, and no more.
         timeout(TIDY_UP_WITHIN, close(&mut syncer)).await.ok();
-        let (head, chain, slot) = (syncer.run.head(), syncer.run.chain, Arc::clone(&self.local.slot));
+        let head = syncer.run.head().filter(|head| head.kind != Kind::Deletion);
+        let chain = syncer.run.chain;
         drop(syncer);
+
+        let slot = Arc::clone(&self.local.slot);
         self.local
             .with(move |folder| {
                 folder.processes = Arc::new(Vec::new);
                 let is_stored = !folder.has_unstored && folder.is_unchanged().unwrap_or(false);
-                if let Some(head) = head.filter(|head| is_stored && head.kind != Kind::Deletion)
+                if is_stored
+                    && let Some(head) = head
                     && let Err(error) = slot.keep(head, &folder.tree, chain)
                 {
                     tracing::debug!(%error, "cannot keep a sleeping key's folder");
@@ -184,7 +188,8 @@ async fn last_sync(
     result.unwrap_or(Err(failure))
 }
 
-/// Leaves a short chain, whose end shows if a piece gets lost and lets the history before it expire.
+/// Ends a run with an index and an empty piece. The index keeps the next restore short. The empty piece names the index,
+/// so that its loss would be noticed, and marks it as final, so that the history before it can expire.
 async fn close(syncer: &mut Syncer) -> Result<()> {
     if syncer.run.has_written || (syncer.run.has_stored() && syncer.has_long_chain()) {
         if syncer.run.chain.pieces > 0 {

@@ -149,7 +149,10 @@ impl PieceName {
             before,
             is_before_final: parts.next().is_some(),
         };
-        if_written_as(text, name).filter(|_| before < Some(place))
+        if before >= Some(place) {
+            return None;
+        }
+        if_written_as(text, name)
     }
 
     /// Returns true if its state needs no earlier piece.

@@ -55,7 +55,7 @@ pub use self::{
     withheld::Withheld,
 };
 
-/// Runs work on the disk, or long work of the processor, outside the runtime. That one also sends the agent's heartbeats.
+/// Runs work on the disk, or long work of the processor, on another thread, so that the runtime goes on serving requests.
 async fn off_runtime<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     // Threads would make the simulation's order of steps depend on more than its seed.
     if cfg!(test) {

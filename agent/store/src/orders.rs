@@ -25,25 +25,25 @@ pub(crate) fn replaces_all(order: &Order) -> bool {
     order.kind != OrderKind::Files
 }
 
-/// Returns the state that the orders apply to. One that replaces all can repair a key that cannot be read.
+/// Returns the state that the orders apply to. An order that replaces all can repair a key that cannot be read.
 pub(crate) fn base(state: Result<Tree>, orders: &[Order]) -> Result<Tree> {
+    let is_replaced = orders.iter().any(replaces_all);
     match state {
-        Err(error) if matches!(error.kind(), ErrorKind::Damaged | ErrorKind::Invalid) => {
-            orders.iter().any(replaces_all).then(Tree::default).ok_or(error)
+        Err(error) if is_replaced && matches!(error.kind(), ErrorKind::Damaged | ErrorKind::Invalid) => {
+            Ok(Tree::default())
         }
         state => state,
     }
 }
 
-/// Returns the state after those of the orders that are due.
+/// Applies the orders that the tree has not taken yet, and returns the result.
 pub(crate) async fn apply(store: &Store, mut tree: Tree, orders: &[Order]) -> Result<Tree> {
     let due = Vec::from_iter(orders.iter().filter(|order| tree.is_due(order.id)));
     let first_that_matters = due.iter().rposition(|order| replaces_all(order)).unwrap_or(0);
     for (index, order) in due.into_iter().enumerate() {
         if index >= first_that_matters {
-            let given = read(store, order).await?;
+            let mut given = read(store, order).await?;
             tree = if replaces_all(order) {
-                let mut given = given;
                 given.taken = tree.taken;
                 given
             } else {

@@ -40,10 +40,11 @@ impl Outgoing {
         let (records, spool) = changes.map(|changes| (changes.records, changes.spool)).unzip();
         let mut this = Self::new(key, in_key(key, name), spool, |part| Pack::Data(name.place, part));
 
-        // So a small write takes one call.
+        // The last pack travels inside the piece, so a small write takes one call.
         let mut data = &[][..];
         if name.kind == Kind::Change
-            && let Some((spool, last)) = this.spool.as_ref().zip(this.packs_left.pop_last())
+            && let Some(spool) = &this.spool
+            && let Some(last) = this.packs_left.pop_last()
         {
             data = spool.last_pack();
             this.packs[last as usize].name = Pack::Piece(name);

@@ -60,7 +60,10 @@ pub(crate) fn seal(name: &str, payload: &[u8]) -> Bytes {
 /// Returns an object's payload.
 pub(crate) fn unseal(name: &str, object: &[u8]) -> Result<Bytes, Flaw> {
     let parts = object.strip_prefix(MAGIC).and_then(<[u8]>::split_first_chunk::<8>);
-    let (_, rest) = (parts.filter(|(sum, rest)| **sum == checksum(name, rest))).ok_or(Flaw::Checksum)?;
+    let (sum, rest) = parts.ok_or(Flaw::Checksum)?;
+    if *sum != checksum(name, rest) {
+        return Err(Flaw::Checksum);
+    }
 
     let size = u32::from_le_bytes(*rest.first_chunk().ok_or(Flaw::Malformed)?) as usize;
     require(size <= PAYLOAD_BYTES_MAX.min(rest.len() * COMPRESSION_MAX))?;
@@ -153,7 +156,9 @@ impl Records {
         };
         for (name, node) in tree.iter() {
             let mut record = records.describe(name, node, &[]);
-            if let (Audience::Cache, Some(stamp)) = (audience, node.stamp) {
+            if audience == Audience::Cache
+                && let Some(stamp) = node.stamp
+            {
                 record.hashes = Vec::from_iter(node.blocks().iter().map(|block| block.hash)).into_flattened();
                 record.stamp = vec![stamp.inode, stamp.changed.0.cast_unsigned(), stamp.changed.1.into()];
             }
@@ -194,9 +199,14 @@ impl Records {
         };
         match &node.content {
             Content::Folder => record.kind = FOLDER,
-            Content::Link(target) => (record.kind, record.target) = (LINK, target.clone()),
+            Content::Link(target) => {
+                record.kind = LINK;
+                record.target.clone_from(target);
+            }
             Content::File(file) => {
-                (record.kind, record.bytes, record.link) = (FILE, file.bytes, file.link);
+                record.kind = FILE;
+                record.bytes = file.bytes;
+                record.link = file.link;
                 record.is_database = file.is_database;
                 record.spans = self.spans(file, former);
             }
@@ -226,13 +236,15 @@ impl Records {
 
     /// Returns the payload. All of the tree's packs must have their names by now.
     pub fn into_payload(self, tree: &Tree, data: &[u8]) -> Vec<u8> {
-        let taken = tree.taken.iter().filter(|_| self.is_whole);
-        let head = Head {
+        let mut head = Head {
             packs: self.packs.len() as u64,
             entries: self.count,
             changed_ms: tree.changed_ms,
-            taken: String::from_iter(taken.map(|order| format!("{order} "))),
+            taken: String::new(),
         };
+        if self.is_whole {
+            head.taken = String::from_iter(tree.taken.iter().map(|order| format!("{order} ")));
+        }
 
         let mut payload = head.encode_length_delimited_to_vec();
         for index in self.packs {
@@ -265,7 +277,8 @@ fn facts(node: &Node) -> impl PartialEq {
 fn add_to_spans(spans: &mut Vec<[u32; 4]>, number: u32, pack: u32, offset: u32) {
     match spans.last_mut() {
         Some([first, count, last_pack, start])
-            if (*first + *count, *last_pack) == (number, pack)
+            if *first + *count == number
+                && *last_pack == pack
                 && (pack == 0 || *start + *count * BLOCK_BYTES as u32 == offset) =>
         {
             *count += 1;
@@ -340,8 +353,9 @@ impl Reader {
         let modified = (record.seconds, record.nanoseconds);
 
         let mut stamp = None;
-        if let (Audience::Cache, Content::File(file), &[inode, seconds, nanoseconds]) =
-            (audience, &mut content, &record.stamp[..])
+        if audience == Audience::Cache
+            && let Content::File(file) = &mut content
+            && let [inode, seconds, nanoseconds] = record.stamp[..]
         {
             let (hashes, _): (&[Hash], _) = record.hashes.as_chunks();
             for (block, hash) in file.blocks.iter_mut().zip(hashes) {
@@ -364,7 +378,7 @@ impl Reader {
     }
 }
 
-/// Returns the blocks of a file of this size: those of the spans, and else the former ones.
+/// Returns the blocks of a file of this size. The blocks of the spans replace the former blocks of the same numbers.
 fn merge(former: &[Block], spans: &[u32], bytes: u64, packs: &[u32]) -> Result<Vec<Block>, Flaw> {
     let end_of_file = bytes.div_ceil(BLOCK_BYTES);
     let mut former = former
@@ -381,7 +395,9 @@ fn merge(former: &[Block], spans: &[u32], bytes: u64, packs: &[u32]) -> Result<V
         require(count > 0 && position <= first.into() && end <= end_of_file)?;
         position = end;
         while let Some(old) = former.next_if(|old| u64::from(old.number) < end) {
-            blocks.extend((old.number < first).then_some(*old));
+            if old.number < first {
+                blocks.push(*old);
+            }
         }
         if pack == 0 {
             continue;

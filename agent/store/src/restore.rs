@@ -38,6 +38,14 @@ struct Span {
     bytes: usize,
 }
 
+impl Span {
+    /// Returns true if a block follows this span directly, both in the file and in the pack.
+    fn ends_at(&self, name: &FileName, position: u64, offset: usize) -> bool {
+        self.position + self.bytes as u64 == position && self.offset + self.bytes == offset && self.name == *name
+    }
+}
+
+/// The local folder that a restore fills.
 struct Target {
     path: PathBuf,
     root: OwnedFd,
@@ -134,15 +142,12 @@ impl Target {
             let Some(file) = node.file() else { continue };
             for (index, block) in file.blocks.iter().enumerate() {
                 let position = u64::from(block.number) * BLOCK_BYTES;
-                let (offset, bytes) = (block.offset as usize, file.bytes_of(block.number) as usize);
+                let offset = block.offset as usize;
+                let bytes = file.bytes_of(block.number) as usize;
+
                 let spans = &mut spans[block.pack as usize];
                 match spans.last_mut() {
-                    Some(last)
-                        if (last.position + last.bytes as u64, last.offset + last.bytes) == (position, offset)
-                            && last.name == *name =>
-                    {
-                        last.bytes += bytes;
-                    }
+                    Some(last) if last.ends_at(name, position, offset) => last.bytes += bytes,
                     Some(_) | None => spans.push(Span {
                         name: name.clone(),
                         index,
@@ -157,7 +162,8 @@ impl Target {
     }
 
     fn create(&self, name: &FileName, node: &Node, first_names: &mut HashMap<u64, FileName>) -> io::Result<()> {
-        let (root, path) = (&self.root, name.as_path());
+        let root = &self.root;
+        let path = name.as_path();
         match &node.content {
             Content::Folder => mkdirat(root, path, Mode::RWXU)?,
             // Links come last, so that no name can lead through one even on a disk that ignores case.
@@ -166,7 +172,9 @@ impl Target {
                 Some(first) => linkat(root, first.as_path(), root, path, AtFlags::empty())?,
                 None => {
                     self.open(name, OFlags::CREATE | OFlags::EXCL)?.set_len(file.bytes)?;
-                    first_names.extend((file.link != 0).then(|| (file.link, name.clone())));
+                    if file.link != 0 {
+                        first_names.insert(file.link, name.clone());
+                    }
                 }
             },
         }
@@ -193,8 +201,10 @@ impl Target {
         Ok(tree)
     }
 
+    /// Gives an entry its mode and its time, and creates it if it is a symbolic link.
     fn describe(&self, name: &FileName, node: &Node) -> io::Result<()> {
-        let (root, path) = (&self.root, name.as_path());
+        let root = &self.root;
+        let path = name.as_path();
         match &node.content {
             Content::Link(target) => symlinkat(&target[..], root, path)?,
             Content::Folder | Content::File(_) => {

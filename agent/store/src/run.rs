@@ -134,7 +134,7 @@ impl Run {
 
     /// Returns the piece that has the run's state, unless another may have arrived.
     pub fn head(&self) -> Option<PieceName> {
-        self.tip.head.filter(|_| self.pending.is_none())
+        if self.pending.is_some() { None } else { self.tip.head }
     }
 
     pub fn has_stored(&self) -> bool {
@@ -180,8 +180,10 @@ impl Run {
 
     /// Stores a piece that has no new data, and gives the tree back.
     pub async fn store_state(&mut self, kind: Kind, mut tree: Tree) -> Result<Tree> {
-        let (key, name) = (self.key.clone(), self.tip().name(kind, self.store.now_ms()));
+        let key = self.key.clone();
+        let name = self.tip().name(kind, self.store.now_ms());
         let (piece, tree) = off_runtime(move || (Outgoing::piece(&key, name, &mut tree, None), tree)).await;
+
         self.push(name, piece);
         self.flush(&|| {}).await?;
         Ok(tree)
@@ -189,7 +191,10 @@ impl Run {
 
     /// Fails unless the last stored piece is one of this run, and is final.
     pub fn check_final(&self) -> Result<()> {
-        self.tip.is_head_final.then_some(()).ok_or_else(Error::claim_ended)
+        if !self.tip.is_head_final {
+            return Err(Error::claim_ended());
+        }
+        Ok(())
     }
 
     /// Deletes the reservation of a run that has sent no piece. If that fails, an empty object stays.

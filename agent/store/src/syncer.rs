@@ -46,7 +46,10 @@ impl Local {
     /// Stores a snapshot. Returns false if that has needed no call. If this is cancelled, the run must store nothing more.
     pub async fn store(&self, run: &mut Run, on_progress: &(dyn Fn() + Sync)) -> Result<bool> {
         let has_called = run.flush(on_progress).await?;
-        let (tip, key, store) = (run.tip(), run.key.clone(), run.store.clone());
+
+        let tip = run.tip();
+        let key = run.key.clone();
+        let store = run.store.clone();
         let piece = self.with(move |folder| {
             folder.has_unstored = false;
             let changes = folder.snapshot()?;
@@ -130,11 +133,8 @@ impl Syncer {
     /// Keeps a restore short. Call it after a sync has succeeded.
     pub async fn store_index(&mut self) -> Result<()> {
         let bytes_max = self.run.chain.data_bytes.max(REWRITTEN_BYTES_MIN);
-        if self
-            .local
-            .with(move |folder| folder.forget_scattered_blocks(bytes_max))
-            .await
-        {
+        let has_forgotten = self.local.with(move |folder| folder.forget_scattered_blocks(bytes_max));
+        if has_forgotten.await {
             self.sync().await?;
         }
         self.store_without_snapshot(Kind::Index).await
@@ -142,7 +142,8 @@ impl Syncer {
 
     /// Stores the last stored state once more.
     pub async fn store_without_snapshot(&mut self, kind: Kind) -> Result<()> {
-        let (key, name) = (self.run.key.clone(), self.run.tip().name(kind, self.run.store.now_ms()));
+        let key = self.run.key.clone();
+        let name = self.run.tip().name(kind, self.run.store.now_ms());
         let piece = self
             .local
             .with(move |folder| Outgoing::piece(&key, name, &mut folder.tree, None));

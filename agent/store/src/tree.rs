@@ -90,6 +90,11 @@ impl Node {
         self.content == Content::Folder
     }
 
+    /// Returns true if a local file with this stamp must still have this entry's content.
+    pub fn is_proved_by(&self, stamp: Stamp) -> bool {
+        self.is_settled && self.stamp == Some(stamp)
+    }
+
     fn size(&self, name: &FileName) -> Size {
         let target = match &self.content {
             Content::Link(target) => target.len(),
@@ -216,7 +221,9 @@ impl Tree {
         }
         if let Some(node) = node {
             self.size.combine(node.size(name), u64::strict_add);
-            self.inodes.extend(node.stamp.map(|stamp| (stamp.inode, name.clone())));
+            if let Some(stamp) = node.stamp {
+                self.inodes.insert((stamp.inode, name.clone()));
+            }
             self.entries.insert(name.clone(), node);
         }
         former
@@ -260,7 +267,9 @@ impl Tree {
         let mut new_index = Vec::new();
         for (pack, needed) in self.packs.iter().zip(needed) {
             new_index.push(kept.len() as u32);
-            kept.extend((needed > 0).then_some(*pack));
+            if needed > 0 {
+                kept.push(*pack);
+            }
         }
 
         self.packs = kept;

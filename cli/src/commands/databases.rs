@@ -159,7 +159,7 @@ fn no_such_key(key: &KeyName) -> Failure {
     Failure::new("not_found", detail, "`mesh databases list` shows the keys")
 }
 
-/// Does what [`operator::fetch`] does, and shows that it is working.
+/// Writes a key's folder, or `only` one database, into an empty folder. A spinner shows meanwhile.
 async fn fetch(
     app: &App<'_>,
     store: &Store,
@@ -261,7 +261,7 @@ fn show(app: &mut App<'_>, document: &impl Serialize, name: &str, text: &str) ->
     Ok(app.print(&text)?)
 }
 
-/// Does what [`show`] does for a list, which has a line for each item under `-o jsonl`.
+/// Prints a command's result that is a list. Under `-o jsonl`, each item gets a line.
 fn show_items<T: Serialize>(app: &mut App<'_>, items: &[T], names: &str, text: &str) -> Result<(), Failure> {
     #[derive(Serialize)]
     struct Document<'a, T> {

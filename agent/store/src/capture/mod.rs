@@ -52,7 +52,7 @@ use crate::{
 
 /// Clients that wait for their responses seldom keep a folder busy for longer.
 const ROUNDS_BEFORE_PAUSE: usize = 2;
-/// Only running calls, and processes of others, change a paused folder.
+/// A folder that still changes after this many rounds has a writer that the agent cannot pause.
 const ROUNDS_MAX: usize = 50;
 /// Output compares the stamps of at most this many newly opened files. A snapshot forgets those that are closed again.
 const OPENED_MAX: usize = 32;
@@ -76,6 +76,7 @@ pub(crate) struct Folder {
     is_blind: bool,
     /// The names that the next snapshot must look at, besides the news.
     owed: Changed,
+    /// The files that were mapped for shared writing at the last look.
     mapped: Inodes,
     /// The files that were open for writing at the last look.
     writable: Inodes,
@@ -272,9 +273,13 @@ impl Folder {
             if pause.is_none() && (needs_pause || round >= ROUNDS_BEFORE_PAUSE) {
                 pause = Some(Pause::begin(&self.processes)?);
             }
-            unseen.into_iter().for_each(|name| changed.add(name, false));
-            changed.sweep = changed.sweep.max(must_sweep.then_some(Sweep::Contents));
-            has_swept_in_pause |= must_sweep;
+            for name in unseen {
+                changed.add(name, false);
+            }
+            if must_sweep {
+                changed.sweep = Some(Sweep::Contents);
+                has_swept_in_pause = true;
+            }
             self.owed.extend(&changed);
 
             let sights = self.look(&changed)?;
@@ -311,7 +316,9 @@ impl Folder {
             // This program may write through short mappings, and the next one must not leave the same stamp.
             sleep(files::CLOCK_STEP);
         }
-        restamped.into_iter().for_each(|name| changed.add(name, false));
+        for name in restamped {
+            changed.add(name, false);
+        }
         changed
     }
 

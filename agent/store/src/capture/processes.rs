@@ -22,7 +22,7 @@ const LOOK_FOR_STOP_EVERY: Duration = Duration::from_micros(100);
 /// Lists the living processes of a key, each parent before its children.
 pub type Processes = Arc<dyn Fn() -> Vec<Pid> + Send + Sync>;
 
-/// The numbers of some files.
+/// Some files, by the numbers of their inodes.
 pub(super) type Inodes = BTreeSet<u64>;
 
 /// Returns `None` if a process hides what it has.
@@ -48,12 +48,12 @@ pub(super) fn mapped_files(processes: &[Pid]) -> Option<Inodes> {
             .filter(|line| !line.ends_with(b" (deleted)"))
         {
             let mut fields = line.split(|byte| *byte == b' ');
-            if let Some([_, b'w', _, b's']) = fields.nth(1) {
-                inodes.extend(
-                    fields
-                        .nth(2)
-                        .and_then(|inode| str::from_utf8(inode).ok()?.parse::<u64>().ok()),
-                );
+            // The fields are the addresses, the permissions, the offset, the device and the inode.
+            if let Some([_, b'w', _, b's']) = fields.nth(1)
+                && let Some(Ok(inode)) = fields.nth(2).map(str::from_utf8)
+                && let Ok(inode) = inode.parse()
+            {
+                inodes.insert(inode);
             }
         }
         Ok(())

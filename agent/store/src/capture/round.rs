@@ -40,6 +40,7 @@ struct Sight {
     status: Option<Status>,
     /// False if an unchanged stamp is proof enough.
     must_read: bool,
+    /// True if the listing of a folder has found it. All that is below it has then been listed too.
     is_listed: bool,
 }
 
@@ -53,12 +54,13 @@ pub(super) fn check_size(size: Size) -> Result<()> {
 }
 
 impl Folder {
-    fn failure<T, E: Into<io::Error>>(&self, name: &FileName, result: Result<T, E>) -> Result<T> {
+    /// Adds the file's path to the error of a call.
+    fn name_failure<T, E: Into<io::Error>>(&self, name: &FileName, result: Result<T, E>) -> Result<T> {
         result.or_else(|error| Err(error).on_disk("read", &self.path.join(name.as_path())))
     }
 
     fn status(&self, name: &FileName) -> Result<Option<Status>> {
-        let status = |name| self.failure(name, files::status(&self.root, name));
+        let status = |name| self.name_failure(name, files::status(&self.root, name));
         if self.excluded.iter().any(|excluded| name.is_within(excluded)) {
             return Ok(None);
         }
@@ -90,7 +92,8 @@ impl Folder {
         for (name, is_named) in &changed.names {
             let status = self.status(name)?;
             let sight = sights.names.entry(name.clone()).or_default();
-            (sight.status, sight.must_read) = (status, true);
+            sight.status = status;
+            sight.must_read = true;
 
             let is_new = *is_named || self.tree.get(name).is_none();
             if is_new && status.is_some_and(|found| found.kind == FileType::Directory) {
@@ -115,20 +118,21 @@ impl Folder {
         let mut found = 0;
         let mut folders = vec![top.clone()];
         while let Some(name) = folders.pop() {
-            let Some(folder) = self.failure(&name, files::open_folder(&self.root, &name))? else {
+            let Some(folder) = self.name_failure(&name, files::open_folder(&self.root, &name))? else {
                 continue;
             };
             if let Err(error) = self.watch.add(&folder, &name) {
                 self.go_blind(error);
             }
 
-            for child in self.failure(&name, files::list(folder, &name))? {
+            for child in self.name_failure(&name, files::list(folder, &name))? {
                 let status = self.status(&child)?;
                 if status.is_some_and(|found| found.kind == FileType::Directory) {
                     folders.push(child.clone());
                 }
                 let sight = sights.names.entry(child).or_default();
-                (sight.status, sight.is_listed) = (status, true);
+                sight.status = status;
+                sight.is_listed = true;
                 sight.must_read |= must_read;
                 found += u64::from(status.is_some());
             }
@@ -169,7 +173,7 @@ impl Folder {
         Ok(())
     }
 
-    /// Returns the files that it has read.
+    /// Brings the entries of a round's names up to date. Returns the files that it has read, by their inodes.
     pub(super) fn update(&mut self, sights: &Sights, draft: &mut Draft) -> Result<HashMap<u64, FileName>> {
         self.check_future_size(sights)?;
 
@@ -190,9 +194,12 @@ impl Folder {
                 drop(self.watch.news());
             }
             // If its folder is unknown, an event for that one follows.
-            let Some(found) = sight.status.filter(|_| self.tree.has_parent_of(name)) else {
-                self.tree.set(name, None, &mut draft.before);
-                continue;
+            let found = match sight.status {
+                Some(found) if self.tree.has_parent_of(name) => found,
+                Some(_) | None => {
+                    self.tree.set(name, None, &mut draft.before);
+                    continue;
+                }
             };
             let known = self.tree.get(name);
             let renamed = renamed.remove(name).flatten();
@@ -206,21 +213,24 @@ impl Folder {
                     Some(node)
                 }
                 FileType::Symlink => {
-                    let target = self.failure(name, files::read_link(&self.root, name))?;
+                    let target = self.name_failure(name, files::read_link(&self.root, name))?;
                     target.map(|target| node_of(found, Content::Link(target)))
                 }
-                _ if let Some(other) = read.get(&found.stamp.inode).filter(|_| found.has_other_names) => {
+                // This round has read the file under another of its names.
+                _ if found.has_other_names
+                    && let Some(other) = read.get(&found.stamp.inode) =>
+                {
                     self.tree.get(other).cloned()
                 }
-                _ if !sight.must_read
-                    && base.is_some_and(|base| base.is_settled && base.stamp == Some(found.stamp)) =>
-                {
+                _ if !sight.must_read && base.is_some_and(|base| base.is_proved_by(found.stamp)) => {
                     let Some(renamed) = renamed else { continue };
                     Some(renamed)
                 }
                 _ => {
                     let file = self.read_file(name, found, base, draft)?;
-                    read.extend(file.as_ref().map(|_| (found.stamp.inode, name.clone())));
+                    if file.is_some() {
+                        read.insert(found.stamp.inode, name.clone());
+                    }
                     file.map(|file| node_of(found, Content::File(file)))
                 }
             };
@@ -228,7 +238,7 @@ impl Folder {
         }
 
         for folder in BTreeSet::from_iter(sights.names.keys().map(FileName::parent)) {
-            self.failure(&folder, files::wait_for_renames(&self.root, &folder))?;
+            self.name_failure(&folder, files::wait_for_renames(&self.root, &folder))?;
         }
         Ok(read)
     }
@@ -252,10 +262,10 @@ impl Folder {
         base: Option<&Node>,
         draft: &mut Draft,
     ) -> Result<Option<File>> {
-        let Some(local) = self.failure(name, files::open_file(&self.root, name))? else {
+        let Some(local) = self.name_failure(name, files::open_file(&self.root, name))? else {
             return Ok(None);
         };
-        let size = || self.failure(name, local.metadata()).map(|found| found.len());
+        let size = || self.name_failure(name, local.metadata()).map(|found| found.len());
         let is_same_file = |base: &&Node| base.stamp.is_some_and(|stamp| stamp.inode == found.stamp.inode);
         let mut file = File {
             bytes: size()?,
@@ -274,11 +284,11 @@ impl Folder {
         let mut buffer = vec![0; READ_BYTES.min(file.bytes as usize)];
         let mut position = 0;
         while let Some(start) = self
-            .failure(name, next_data(&local, position))?
+            .name_failure(name, next_data(&local, position))?
             .filter(|start| *start < file.bytes)
         {
             let wanted = buffer.len().min((file.bytes - start) as usize);
-            let length = self.failure(name, read_fully(&local, &mut buffer[..wanted], start))?;
+            let length = self.name_failure(name, read_fully(&local, &mut buffer[..wanted], start))?;
             position = start + length as u64;
             if length < wanted {
                 file.bytes = position;
@@ -291,21 +301,18 @@ impl Folder {
                 }
                 let hash = hash(self.tree.seed, data);
                 while known.next_if(|block| block.number < number).is_some() {}
-                file.blocks.push(
-                    match known.next_if(|block| (block.number, block.hash) == (number, hash)) {
-                        Some(block) => *block,
-                        None => {
-                            let (pack, offset) = draft.spool.add(data)?;
-                            let pack = self.tree.packs.len() as u32 + pack;
-                            Block {
-                                number,
-                                pack,
-                                offset,
-                                hash,
-                            }
-                        }
-                    },
-                );
+                if let Some(same) = known.next_if(|block| block.number == number && block.hash == hash) {
+                    file.blocks.push(*same);
+                    continue;
+                }
+
+                let (pack_in_spool, offset) = draft.spool.add(data)?;
+                file.blocks.push(Block {
+                    number,
+                    pack: self.tree.packs.len() as u32 + pack_in_spool,
+                    offset,
+                    hash,
+                });
             }
             if position >= file.bytes {
                 break;

@@ -50,7 +50,8 @@ impl Site {
             .enable_time()
             .build()
             .unwrap();
-        let (disk, objects) = (tempfile::tempdir().unwrap(), Objects::default());
+        let disk = tempfile::tempdir().unwrap();
+        let objects = Objects::default();
         let backend = SlowStore {
             objects: Arc::clone(&objects),
             dice: None,
@@ -76,7 +77,8 @@ impl Site {
     }
 
     fn wake(&mut self) {
-        let (claim, on_sync): (Claim, OnSync) = (Arc::new(|| true), Arc::new(|_| {}));
+        let claim: Claim = Arc::new(|| true);
+        let on_sync: OnSync = Arc::new(|_| {});
         let folder = self
             .runtime
             .block_on(self.agent.wake(&self.key, &claim, &on_sync))

@@ -41,7 +41,7 @@ const OPENING: WatchFlags = WatchFlags::OPEN
 pub(super) struct Changed {
     /// The value is true if the name itself has come or gone, so that all below it is unknown too.
     pub names: BTreeMap<FileName, bool>,
-    /// Present if the names are not all.
+    /// Present if further files may have changed, so that the whole folder must be looked at.
     pub sweep: Option<Sweep>,
 }
 
@@ -155,15 +155,17 @@ impl State {
             self.folders.remove(&event.wd());
         }
         // An event without a name is about the watched folder, and the watch of its parent has it too.
-        let Some(((watch, folder), child)) = self.folders.get(&event.wd()).zip(event.file_name()) else {
+        let Some(child) = event.file_name() else { return };
+        let Some((watch, folder)) = self.folders.get(&event.wd()) else {
             return;
         };
         let Some(news) = self.news.get_mut(watch) else { return };
         let folder = match folder {
             Watched::Folder(folder) => folder,
             Watched::Around(root) => {
-                let is_root = root.as_encoded_bytes() == child.to_bytes();
-                news.changed.sweep = news.changed.sweep.max(is_root.then_some(Sweep::Stamps));
+                if root.as_encoded_bytes() == child.to_bytes() {
+                    news.changed.sweep = news.changed.sweep.max(Some(Sweep::Stamps));
+                }
                 return;
             }
         };

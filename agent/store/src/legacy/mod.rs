@@ -237,12 +237,9 @@ impl OldKey {
         run_program: &RunProgram,
         is_wanted: &(dyn Fn(&FileName) -> bool + Sync),
     ) -> Result<()> {
-        for (file, origin) in self
-            .origins(store)
-            .await?
-            .into_iter()
-            .filter(|(file, _)| is_wanted(file))
-        {
+        let mut origins = self.origins(store).await?;
+        origins.retain(|file, _| is_wanted(file));
+        for (file, origin) in origins {
             let parent = folder.join(file.parent().as_path());
             off_runtime(move || fs::create_dir_all(&parent).on_disk("create", &parent)).await?;
 
@@ -256,7 +253,8 @@ impl OldKey {
         Ok(())
     }
 
-    /// Agents of 0.5.0 would wake the key for them, again and again. If this fails, they go with the other old objects.
+    /// Deletes the key's puts, for which agents of 0.5.0 would wake the key again and again. If this fails, the puts are
+    /// deleted later, with the other old objects.
     pub async fn drop_puts(self, store: &Store) {
         store
             .delete(self.puts.into_iter().map(|(_, object)| object.name).collect())

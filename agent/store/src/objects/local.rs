@@ -114,8 +114,12 @@ impl Backend for Local {
             for name in names {
                 unless_missing(fs::remove_file(root.join(&name)))?;
                 let folders = Path::new(&name).ancestors().skip(1);
-                let mut inner_folders = folders.filter(|folder| folder.components().count() > 1);
-                inner_folders.all(|folder| fs::remove_dir(root.join(folder)).is_ok());
+                for inner_folder in folders.filter(|folder| folder.components().count() > 1) {
+                    // Only an empty folder can be removed.
+                    if fs::remove_dir(root.join(inner_folder)).is_err() {
+                        break;
+                    }
+                }
             }
             Ok(())
         })

@@ -131,7 +131,7 @@ impl Store {
         Self::open_or_create(url)
     }
 
-    /// Does what [`Store::open`] does, but accepts a missing folder. That is created once the store is rightly used.
+    /// Prepares the use of a store whose folder may be missing. The first agent or order that is accepted creates it.
     ///
     /// # Errors
     /// The URL or the credentials are incomplete.
@@ -266,7 +266,9 @@ impl Store {
     /// Lists the folders in a folder.
     pub(crate) fn folders(&self, folder: &str) -> Listing {
         let mut listing = self.listing(folder, PAGE_OBJECTS);
-        listing.query.iter_mut().for_each(|query| query.is_for_folders = true);
+        if let Some(query) = &mut listing.query {
+            query.is_for_folders = true;
+        }
         listing
     }
 
@@ -280,10 +282,8 @@ impl Store {
         if names.is_empty() {
             return Ok(());
         }
-        let calls = Vec::from_iter(
-            (names.chunks(DELETIONS_IN_CALL))
-                .map(|names| self.call("delete from", CALL_WITHIN, self.0.backend.delete(names))),
-        );
+        let delete_some = |names| self.call("delete from", CALL_WITHIN, self.0.backend.delete(names));
+        let calls = Vec::from_iter(names.chunks(DELETIONS_IN_CALL).map(delete_some));
         let calls = stream::iter(calls).buffer_unordered(DELETING_CALLS_AT_ONCE);
         let result = calls.try_collect::<()>().await;
 

@@ -88,11 +88,12 @@ impl View {
         // An order is deleted only after it is taken, so this sequence misses none.
         let orders = orders::of_key(store, key).await?;
         let mut pieces = Pieces::list(store, key).await?;
-        let (mut state, mut old) = (State::default(), None);
+        let mut old = None;
         if pieces.head.is_none() {
             old = OldKey::find(store, key).await?;
         }
 
+        let mut state = State::default();
         let read = State::of_head(store, key, &mut pieces).await.map(|read| {
             state.data = read.data;
             read.tree
@@ -101,7 +102,9 @@ impl View {
         let due = Vec::from_iter(orders.into_iter().filter(|order| tree.is_due(order.id)));
         state.tree = orders::apply(store, tree, &due).await?;
 
-        let old = old.filter(|_| !due.iter().any(orders::replaces_all));
+        if due.iter().any(orders::replaces_all) {
+            old = None;
+        }
         let waiting = (!due.is_empty()).then(|| BTreeSet::from_iter(due.iter().map(|order| order.id)));
         let is_blank = pieces.head.is_none_or(|head| head.kind == Kind::Deletion) && old.is_none();
         Ok((!is_blank || state.tree.size().entries > 0).then_some(Self { state, old, waiting }))
@@ -158,16 +161,14 @@ impl View {
         }
 
         if let Some(old) = &self.old {
-            for (name, origin) in old
-                .origins(store)
-                .await?
-                .into_iter()
-                .filter(|(name, _)| tree.get(name).is_none())
-            {
+            let mut origins = old.origins(store).await?;
+            origins.retain(|name, _| tree.get(name).is_none());
+            for (name, origin) in origins {
                 let bytes = origin.objects.iter().map(|object| object.bytes).sum::<u64>();
                 let written_at = origin.objects.iter().map(|object| object.written_at).max();
                 summary.written_at = summary.written_at.max(written_at.unwrap_or(UNIX_EPOCH));
-                (summary.files, summary.bytes) = (summary.files + 1, summary.bytes + bytes);
+                summary.files += 1;
+                summary.bytes += bytes;
                 summary.is_waiting |= origin.is_put;
                 databases.insert(name, (bytes, origin.is_put));
             }
@@ -292,7 +293,9 @@ pub async fn history(store: &Store, key: &KeyName) -> Result<Vec<Period>> {
             has_gap = true;
         }
         let is_write = piece.kind == Kind::Change || (piece.kind == Kind::Index && piece.place.number == 0);
-        moments.extend(is_write.then_some(piece.time_ms));
+        if is_write {
+            moments.push(piece.time_ms);
+        }
 
         // A key's first piece may stay for its data long after its moment has expired. No index does.
         if piece.kind == Kind::Index || (piece.is_base() && !has_gap) {

@@ -128,13 +128,17 @@ impl Waiting {
 
     /// Only an index takes an order. Its run has ended the key's process, and each later run takes the order first.
     async fn look(&self, untaken_until: &mut Option<Place>) -> Result<Option<SystemTime>> {
-        let (store, Order { id, key, .. }) = (&self.store, &self.order);
+        let store = &self.store;
+        let Order { id, key, .. } = &self.order;
+
         let mut pieces = Pieces::list(store, key).await?;
         let mut indexes = Vec::new();
         while let Some(step) = pieces.next_in_history().await?
             && Some(step.piece.place) > *untaken_until
         {
-            indexes.extend(step.piece.kind.is_whole().then_some(step.piece));
+            if step.piece.kind.is_whole() {
+                indexes.push(step.piece);
+            }
         }
 
         for index in indexes.into_iter().rev() {

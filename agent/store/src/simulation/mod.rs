@@ -95,11 +95,9 @@ impl World {
     }
 
     fn store(&self, is_slow: bool) -> Store {
-        let (objects, dice, began) = (
-            Arc::clone(&self.objects),
-            is_slow.then(|| self.dice.clone()),
-            self.began,
-        );
+        let objects = Arc::clone(&self.objects);
+        let dice = is_slow.then(|| self.dice.clone());
+        let began = self.began;
         Store::of(SlowStore { objects, dice }, move || Self::now(began))
     }
 
@@ -127,7 +125,8 @@ impl World {
         }
 
         let folder = woken.inspect_err(|error| assert_eq!(error.kind(), ErrorKind::Store, "{error}"))?;
-        let (files, seen) = (files_in(&folder.path()), self.seen());
+        let files = files_in(&folder.path());
+        let seen = self.seen();
         let lost_eras = BTreeSet::from_iter(seen.difference(&files).map(|file| era_of(file)));
         let replaced = self.replaced.lock();
         let is_excused = replaced.is_some()
@@ -155,7 +154,8 @@ impl World {
         folder.begin_serving(Arc::new(Vec::new)).await?;
 
         let only_reads = self.dice.one_in(3);
-        let (gate, path) = (folder.gate(), folder.path());
+        let gate = folder.gate();
+        let path = folder.path();
         let era = files_in(&path)
             .first()
             .map_or(format!("era-{index}"), |file| era_of(file).to_owned());

@@ -21,7 +21,8 @@ pub struct Args {
 }
 
 pub async fn run(app: &mut App<'_>, args: &Args) -> Result<(), Failure> {
-    let (from, to) = (key_text(&args.source.key), key_text(&args.to));
+    let from = key_text(&args.source.key);
+    let to = key_text(&args.to);
     if args.source.key == args.to {
         return Err(Failure::usage(
             format!("cannot copy {from} to itself"),

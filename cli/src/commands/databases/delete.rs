@@ -16,7 +16,8 @@ pub struct Args {
 }
 
 pub async fn run(app: &mut App<'_>, args: &Args) -> Result<(), Failure> {
-    let (store, key) = (Store::open(&args.target.store.url)?, &args.target.key);
+    let store = Store::open(&args.target.store.url)?;
+    let key = &args.target.key;
     let present = Stored::read(&store, key).await?.describe();
     let present = present.ok_or_else(|| no_such_key(key))?;
     let shown_key = key_text(key);

@@ -61,7 +61,8 @@ pub async fn run(app: &mut App<'_>, args: &Args) -> Result<(), Failure> {
 }
 
 async fn get_database(app: &mut App<'_>, store: &Store, args: &Args) -> Result<FileName, Failure> {
-    let (key, at) = (&args.source.key, args.moment.at);
+    let key = &args.source.key;
+    let at = args.moment.at;
     let stored = database_names(&require_summary(store, key, at).await?);
     let name = choose_database(args.sqlite.as_ref(), &stored)?.ok_or_else(|| {
         let detail = format!("the key {} has no SQLite database", key_text(key));
@@ -70,7 +71,8 @@ async fn get_database(app: &mut App<'_>, store: &Store, args: &Args) -> Result<F
 
     // SQLite would apply an older database's log to the new file.
     if let Some(ending) = sqlite::log_beside(&args.file) {
-        let (file, log) = (args.file.display(), sqlite::companion(&args.file, ending));
+        let file = args.file.display();
+        let log = sqlite::companion(&args.file, ending);
         let detail = format!("cannot write {file}: {} belongs to another database", log.display());
         return Err(Failure::usage(detail, "choose another name, or close that database"));
     }

@@ -36,7 +36,7 @@ pub async fn carry_out(app: &App<'_>, store: &Store, key: &KeyName, wish: Wish<'
     Ok(taken?)
 }
 
-/// Gives the key `to` the folder that `from` had `at` that moment. Returns what [`carry_out`] does.
+/// Gives the key `to` the folder that `from` had `at` that moment. Returns the last moment of the replaced state.
 pub async fn copy_folder(
     app: &App<'_>,
     store: &Store,

@@ -50,11 +50,13 @@ async fn put_folder(app: &mut App<'_>, args: &Args) -> Result<(), Failure> {
             "name the database in it, or leave --sqlite out to replace the key's whole folder",
         ));
     }
-    let (store, key) = (Store::open_or_create(&args.target.store.url)?, &args.target.key);
+    let store = Store::open_or_create(&args.target.store.url)?;
+    let key = &args.target.key;
     note_unused_store(app, &store).await?;
     let stored = Stored::read(&store, key).await?;
     if let Some(present) = stored.describe() {
-        let (key, folder) = (key_text(key), args.file.display());
+        let key = key_text(key);
+        let folder = args.file.display();
         let question = format!("Replace the whole folder of {key} ({present}) with {folder}?");
         confirm(app, args.yes, &question).await?;
     }
@@ -66,7 +68,8 @@ async fn put_folder(app: &mut App<'_>, args: &Args) -> Result<(), Failure> {
 async fn put_database(app: &mut App<'_>, args: &Args, source: &Path) -> Result<(), Failure> {
     let scratch = Scratch::temporary()?;
     let database = WholeDatabase::import(source, &scratch).await?;
-    let (store, key) = (Store::open_or_create(&args.target.store.url)?, &args.target.key);
+    let store = Store::open_or_create(&args.target.store.url)?;
+    let key = &args.target.key;
     note_unused_store(app, &store).await?;
     let stored = Stored::read(&store, key).await?;
 

@@ -32,10 +32,14 @@ struct Document {
 }
 
 pub async fn run(app: &mut App<'_>, args: &Args) -> Result<(), Failure> {
-    let (store, key, at) = (Store::open(&args.target.store.url)?, &args.target.key, args.moment.at);
+    let store = Store::open(&args.target.store.url)?;
+    let key = &args.target.key;
+    let at = args.moment.at;
     let earlier = require_summary(&store, key, at).await?;
     let present = Stored::read(&store, key).await?;
-    let (shown_key, written_at) = (key_text(key), time_text(earlier.written_at));
+
+    let shown_key = key_text(key);
+    let written_at = time_text(earlier.written_at);
     let question = format!(
         "Return {shown_key} to its state of {written_at} ({})? Its later writes stay only in its history.",
         describe(&earlier)
@@ -59,7 +63,8 @@ pub async fn run(app: &mut App<'_>, args: &Args) -> Result<(), Failure> {
 
 /// Returns the command that restores the key to the moment `at`, ready for a shell.
 fn command(target: &KeyArgs, at: &str) -> String {
-    let (key, url) = (key_text(&target.key), shell_quote(&target.store.url));
+    let key = key_text(&target.key);
+    let url = shell_quote(&target.store.url);
     let end_of_flags = if key.starts_with('-') { "-- " } else { "" };
     format!(
         "mesh databases restore --store {url} --at {at} {end_of_flags}{}",

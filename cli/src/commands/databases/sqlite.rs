@@ -31,7 +31,8 @@ pub struct WholeDatabase {
 impl WholeDatabase {
     /// Copies an operator's file or pipe into `scratch`, and checks it.
     pub async fn import(source: &Path, scratch: &Scratch) -> Result<Self, Failure> {
-        let (source, path) = (source.to_owned(), scratch.path().join("database"));
+        let source = source.to_owned();
+        let path = scratch.path().join("database");
         let imported = spawn_blocking(move || copy_and_check(&source, &path).map(|()| Self { path }));
         imported.await.map_err(io::Error::other)?
     }
