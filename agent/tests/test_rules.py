@@ -1,6 +1,7 @@
 """All agents read a request in the same way, and a client gains nothing from the headers of peers."""
 
 import json
+import signal
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import closing
@@ -86,20 +87,38 @@ def test_agent_without_any_key_names_both_cures(service: Service) -> None:
     assert "its own `--key`" in agent.log.read_text()
 
 
-@pytest.mark.long
-def test_agents_that_disagree_are_critical_until_one_has_left(service: Service) -> None:
-    def findings() -> list[v1.Status.Finding]:
-        found = service.admin.get_status(v1.GetStatusRequest()).findings
-        return [one for one in found if one.namespace == service.name and "path:1" in one.detail]
+def test_agent_that_contradicts_a_live_one_is_refused_until_that_has_stopped(service: Service) -> None:
+    service.create(4)
+    first = start(service, "a", "--key", "path:2")
+    wrong = launch(service, "b", "--key", "query:id")
+    assert wrong.process.wait(PATIENCE) == 6
+    for part in ("`--key query:id`", "`--key path:2`", first.name, "stop every peer"):
+        assert part in wrong.log.read_text()
 
-    service.create(1)
-    start(service, "a", "--key", "path:2")
-    wrong = start(service, "b", "--key", "path:1")
-    (finding,) = wait_for(findings)
-    assert finding.severity == "critical"
-    assert "path:1" in finding.detail and "path:2" in finding.detail
-    wrong.stop()
-    wait_for(lambda: not findings())
+    appended = start(service, "c", "--key", "path:2", "--key", "query:id")
+    service.wait_for_owners(first, appended)
+    for key in range(12):
+        (server,) = servers([first, appended], f"/echo/{key}?id=other")
+        assert server is not None
+
+    first.stop()
+    appended.stop()
+    assert request(start(service, "b", "--key", "query:id").port, "/echo/?id=1").status == 200
+
+
+@pytest.mark.long
+def test_frozen_agent_does_not_return_beside_one_with_another_key(service: Service) -> None:
+    service.create(4)
+    frozen = start(service, "a", "--key", "path:2")
+    service.wait_for_owners(frozen)
+    frozen.process.send_signal(signal.SIGSTOP)
+    wait_for(lambda: service.admin.get_peer(v1.GetPeerRequest(id=frozen.name)).health == v1.Peer.DEAD)
+    successor = start(service, "b", "--key", "query:id")
+
+    frozen.process.send_signal(signal.SIGCONT)
+    assert frozen.process.wait(PATIENCE) != 0
+    assert f"live peer `{successor.name}`" in frozen.log.read_text()
+    service.wait_for_owners(successor)
 
 
 @pytest.mark.long

@@ -108,6 +108,15 @@ def test_worker_without_a_key_rule_or_with_a_contradicting_one_does_not_start(se
     asyncio.run(main())
 
 
+def test_worker_that_contradicts_a_live_one_does_not_start(service: str) -> None:
+    async def main() -> None:
+        async with started(wrap(service, key="host")) as first, started(wrap(service, key="path:2")) as second:
+            assert (first["type"], second["type"]) == ("lifespan.startup.complete", "lifespan.startup.failed")
+            assert "`--key path:2`" in second["message"] and "`--key host`" in second["message"]
+
+    asyncio.run(main())
+
+
 def test_worker_follows_its_namespace_and_reports_its_rules_in_each_join(
     service: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -69,7 +69,7 @@ async fn policy_replaces_only_the_lists_that_are_given() {
 #[tokio::test]
 async fn misspelt_place_or_none_beside_a_rule_is_a_usage_error_and_changes_nothing() {
     for (flags, cause) in [
-        ("--key hedaer:x-user", "write host:N"),
+        ("--key hedaer:x-user", "write host, host:PATTERN"),
         ("--reads none --reads GET", "`--reads none` together with a rule"),
     ] {
         let node = node_with(declared());

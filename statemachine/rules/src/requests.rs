@@ -11,7 +11,7 @@ pub use self::{
     place::{PLACE_FORMS, Place, Segment},
 };
 
-/// The text that stands for an empty list. It is no rule: a place has a colon, and a method is in upper case.
+/// The text that stands for an empty list. It is no rule: no place has this name, and a method is in upper case.
 pub const NONE: &str = "none";
 /// Maximum number of key rules.
 pub const KEYS_MAX: usize = 16;
@@ -159,6 +159,13 @@ impl Rules {
             let declared = self.list(*list);
             !declared.is_empty() && !list.is_part(own.list(*list), declared)
         })
+    }
+
+    /// Returns true if processes with these and the `other` rules could find different keys in one request.
+    /// If one list of key rules begins with the other, the shorter one finds the same key, or none.
+    #[must_use]
+    pub fn finds_other_keys_than(&self, other: &Self) -> bool {
+        !self.keys.starts_with(&other.keys) && !other.keys.starts_with(&self.keys)
     }
 
     /// Returns the rules that a process uses: each of these declared lists, or its own where none is declared.

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use statemachine_rules::LEASE_MIN_MS;
 
+use super::feature_level_of_rules;
 use super::namespaces::{approvers_of_policy, put_if_changed, with_policy};
 use crate::{
     CreateElasticNamespace, CreateNamespaceWithRules, Effects, Handler, MeshState, Record, Rejection, Rule,
@@ -24,7 +25,7 @@ impl Handler for CreateNamespaceWithRules {
     }
 
     fn min_feature_level(&self) -> u32 {
-        6
+        feature_level_of_rules(&self.requests.rules)
     }
 
     fn rules(&self) -> &'static [&'static Rule] {
@@ -75,7 +76,8 @@ impl Handler for SetNamespaceRules {
     }
 
     fn min_feature_level(&self) -> u32 {
-        6
+        let change = self.requests.as_ref();
+        change.map_or(6, |change| feature_level_of_rules(&change.rules))
     }
 
     fn rules(&self) -> &'static [&'static Rule] {

@@ -37,7 +37,7 @@ pub use self::{
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use statemachine_rules::requests::{Rules, TOTAL_BYTES_MAX};
+use statemachine_rules::requests::{Place, Rules, TOTAL_BYTES_MAX};
 
 use crate::{
     ClusterId, Effects, NamespaceId, OperationId, PeerId, Record, Rejection, Rule, View, check,
@@ -52,6 +52,12 @@ fn check_rules_size(rules: &Rules) -> Result<(), Rejection> {
         return Err(Rejection::invalid("requests", "the rules are too long"));
     }
     Ok(())
+}
+
+/// Returns the feature level from which every node can read these request rules.
+fn feature_level_of_rules(rules: &Rules) -> u32 {
+    let is_of_level_7 = |text: &String| matches!(text.parse(), Ok(Place::WholeHost | Place::HostPattern(_)));
+    if rules.keys.iter().any(is_of_level_7) { 7 } else { 6 }
 }
 
 /// Returns the value, or a `NotFound` rejection.

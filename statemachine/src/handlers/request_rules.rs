@@ -9,6 +9,10 @@
 //! - Any other change is refused while a process lives. It may have taken the declared rules since its join.
 //! - A dead process that would break this loses its secret, and is never alive again: see `MeshState::has_outdated_keys`.
 //!
+//! If the namespace declares no key rules, each process keeps those that it has reported. From feature level 7, those of
+//! any two live processes agree, because a process becomes live in only two ways, and both compare it with all live ones:
+//! its join, and its return from the dead in `ObservePeers`.
+//!
 //! The mesh cannot check a process that has reported no key rules. The requester vouches for it with a confirmation.
 
 use crate::{

@@ -115,7 +115,7 @@ rules! {
     /// Joining.
     CLIENT_SUPPORTED: "client_too_old", "the process can serve a namespace of the service";
     /// Joining with request rules.
-    RULES_AGREE: "request_rules_differ", "the process reads requests as its namespace declares";
+    RULES_AGREE: "request_rules_differ", "the process reads requests as its namespace and its live peers do";
     /// Changing key rules.
     KEY_RULES_UNUSED: "key_rules_in_use", "no live peer may use other key rules";
     /// Changing key rules.

@@ -3,7 +3,10 @@
 use statemachine_rules::requests::Rules;
 
 use super::MeshState;
-use crate::record::{Health, Namespace, Peer};
+use crate::{
+    PeerId,
+    record::{Health, Namespace, Peer, PeerRules},
+};
 
 impl MeshState {
     /// Returns the peers that have reported rules for a namespace and are not dead, with those rules, in order of id.
@@ -20,7 +23,33 @@ impl MeshState {
         })
     }
 
-    /// Returns true if the peer is dead, and its process may find keys by rules that its namespace no longer has.
+    /// Returns the live peers that a process with the name `id` and the rules `own` must not run beside.
+    ///
+    /// The present holder of that name is left out, because the process can only replace it.
+    pub(crate) fn live_peers_with_other_keys<'a>(
+        &'a self,
+        id: &'a PeerId,
+        own: &'a PeerRules,
+    ) -> impl Iterator<Item = (&'a Peer, &'a Rules)> {
+        let namespace = self.namespace_ruled_by_peers(own);
+        let peers = namespace.into_iter().flat_map(|one| self.live_peers_with_rules(one));
+        peers.filter(move |(peer, rules)| peer.id != *id && rules.finds_other_keys_than(&own.rules))
+    }
+
+    /// Returns true if two processes with these rules must not be live at the same time.
+    pub(crate) fn are_keys_in_conflict(&self, one: &PeerRules, other: &PeerRules) -> bool {
+        one.namespace == other.namespace
+            && one.rules.finds_other_keys_than(&other.rules)
+            && self.namespace_ruled_by_peers(one).is_some()
+    }
+
+    /// Returns a process's namespace, if the key rules of its live peers take the place of declared ones.
+    fn namespace_ruled_by_peers(&self, own: &PeerRules) -> Option<&Namespace> {
+        let namespace = self.namespace(&own.namespace)?;
+        (self.feature_level() >= 7 && namespace.requests.rules.keys.is_empty()).then_some(namespace)
+    }
+
+    /// Returns true if the peer is dead, and its process may find keys by other rules than its namespace or a live peer has now.
     /// Such a process must not serve again.
     pub(crate) fn has_outdated_keys(&self, peer: &Peer) -> bool {
         // Every heartbeat comes through here, and a live peer needs no lookup.
@@ -37,6 +66,9 @@ impl MeshState {
         let declared = &namespace.requests.rules.keys;
         if own.is_empty() {
             return false;
+        }
+        if self.live_peers_with_other_keys(&peer.id, reported).next().is_some() {
+            return true;
         }
 
         let may_have_former_keys = joined.revision < namespace.requests.keys_replaced;

@@ -15,11 +15,20 @@ pub fn all() -> Vec<Rejection> {
 }
 
 fn added_in_level_7() -> Vec<Rejection> {
-    vec![Rejection::StoreInUse {
-        namespace: NamespaceId::new("orders").unwrap(),
-        peer: PeerId::new("p1").unwrap(),
-        peers: 3,
-    }]
+    vec![
+        Rejection::StoreInUse {
+            namespace: NamespaceId::new("orders").unwrap(),
+            peer: PeerId::new("p1").unwrap(),
+            peers: 3,
+        },
+        Rejection::KeyRulesDifferFromPeer {
+            namespace: NamespaceId::new("orders").unwrap(),
+            own: vec!["path:1".to_owned()],
+            peer: PeerId::new("p1").unwrap(),
+            keys: vec!["path:2".to_owned()],
+            peers: 3,
+        },
+    ]
 }
 
 /// Returns the samples that feature level 6 has added, in the order of `texts-level-6-rejections.txt`.

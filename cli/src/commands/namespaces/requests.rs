@@ -17,7 +17,7 @@ const PLACES: [&str; 6] = ["host:", "path:", "header:", "query:", "cookie:", "js
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Requests (each flag is repeatable, and gives the whole list; `none` is the empty list)")]
 pub struct RequestArgs {
-    /// The place of a request's key: host:N, path:N, path:/PATTERN, header:NAME, query:NAME, cookie:NAME or json:/POINTER; the first match wins. A file names the
+    /// The place of a request's key: host, host:PATTERN, host:N, path:N, path:/PATTERN, header:NAME, query:NAME, cookie:NAME or json:/POINTER; the first match wins. A file names the
     /// key of the client certificate, as in other commands
     // It replaces the global flag, and the parser needs both to have one type.
     #[arg(long, value_name = "PLACE|FILE", value_parser = place_or_file())]
@@ -74,7 +74,7 @@ fn replace(flag: &str, given: &[String], present: Vec<String>) -> Result<Vec<Str
 /// Returns a value of `--key` as text, unless it names a file.
 fn as_rule(value: &Path) -> Option<&str> {
     let text = value.to_str()?.trim();
-    let is_rule = text == NONE || PLACES.iter().any(|kind| text.starts_with(kind));
+    let is_rule = text == NONE || text == "host" || PLACES.iter().any(|kind| text.starts_with(kind));
     is_rule.then_some(text)
 }
 

@@ -6,12 +6,16 @@ use super::parse_header_name;
 
 /// The advice for a text that is no key rule.
 pub const PLACE_FORMS: &str =
-    "write host:N, path:N, path:/PATTERN, header:NAME, query:NAME, cookie:NAME or json:/POINTER";
+    "write host, host:PATTERN, host:N, path:N, path:/PATTERN, header:NAME, query:NAME, cookie:NAME or json:/POINTER";
 const KEY: &str = "{key}";
 
 /// The place of a key in a request. Its `Display` is the canonical text.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Place {
+    /// The host's whole name.
+    WholeHost,
+    /// All labels of a host. Exactly one is a [`Segment::Key`].
+    HostPattern(Vec<Segment>),
     /// A label of the host, counted from 1.
     Host(u32),
     /// A segment of the path, counted from 1.
@@ -28,14 +32,14 @@ pub enum Place {
     Json(Vec<String>),
 }
 
-/// One segment of a path pattern.
+/// One segment of a path pattern, or one label of a host pattern.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Segment {
     /// This text.
     Literal(String),
     /// `*`: any text.
     Any,
-    /// `{key}`: a part of the key. A slash joins several parts.
+    /// `{key}`: a part of the key. A slash joins the parts of a path.
     Key {
         /// The text before it, such as `@`.
         prefix: String,
@@ -49,9 +53,11 @@ impl FromStr for Place {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         match text.split_once(':').filter(|(_, name)| !name.is_empty()) {
-            Some(("host", number)) => parse_position(number)
-                .map(Self::Host)
-                .ok_or("labels count from 1: in acme.example.com, host:1 is acme"),
+            None if text == "host" => Ok(Self::WholeHost),
+            Some(("host", pattern)) if pattern.contains(KEY) => parse_labels(pattern).map(Self::HostPattern),
+            Some(("host", number)) => parse_position(number).map(Self::Host).ok_or(
+                "write host for the whole name, a pattern such as host:{key}.example.com, or a label's number from 1",
+            ),
             Some(("path", pattern)) if pattern.starts_with('/') => parse_segments(pattern).map(Self::PathPattern),
             Some(("path", number)) => parse_position(number)
                 .map(Self::Path)
@@ -67,6 +73,23 @@ impl FromStr for Place {
 
 fn parse_position(number: &str) -> Option<u32> {
     number.parse().ok().filter(|number| *number > 0)
+}
+
+fn parse_labels(pattern: &str) -> Result<Vec<Segment>, &'static str> {
+    let pattern = pattern.strip_suffix('.').unwrap_or(pattern).to_ascii_lowercase();
+    if pattern.matches(KEY).count() != 1 || !pattern.contains('.') {
+        return Err("a host's pattern has one {key} and a domain, as in host:{key}.example.com");
+    }
+    pattern.split('.').map(parse_label).collect()
+}
+
+fn parse_label(text: &str) -> Result<Segment, &'static str> {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+    let is_name = !text.is_empty() && text.replace(KEY, "").bytes().all(is_allowed);
+    if !is_name && text != "*" {
+        return Err("a label of a pattern is `*`, or has letters, digits, `-`, `_` and {key}. A pattern has no port");
+    }
+    parse_segment(text)
 }
 
 fn parse_segments(pattern: &str) -> Result<Vec<Segment>, &'static str> {
@@ -118,6 +141,11 @@ fn parse_pointer(pointer: &str) -> Result<Vec<String>, &'static str> {
 impl fmt::Display for Place {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::WholeHost => f.write_str("host"),
+            Self::HostPattern(labels) => {
+                let labels = Vec::from_iter(labels.iter().map(ToString::to_string));
+                write!(f, "host:{}", labels.join("."))
+            }
             Self::Host(number) => write!(f, "host:{number}"),
             Self::Path(number) => write!(f, "path:{number}"),
             Self::PathPattern(segments) => {

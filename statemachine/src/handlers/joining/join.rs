@@ -7,7 +7,7 @@ use super::{fence::fence_batch, forget::forget};
 use crate::{
     Effects, Event, Handler, JoinPeer, JoinPeerWithLease, JoinPeerWithRanges, JoinPeerWithRules, Record, Rejection,
     Revision, Rule, ServiceId, View, check,
-    handlers::{check_quota, check_rules_size},
+    handlers::{check_quota, check_rules_size, feature_level_of_rules},
     record::{Health, JoinedProcess, Kind, Namespace, NamespacePhase, Peer, PeerRules, PeerSpec, Recovery},
 };
 
@@ -113,7 +113,7 @@ impl Handler for JoinPeerWithRules {
     }
 
     fn min_feature_level(&self) -> u32 {
-        6
+        feature_level_of_rules(&self.requests.rules)
     }
 
     fn rules(&self) -> &'static [&'static Rule] {
@@ -228,7 +228,7 @@ impl JoinPeer {
         Ok(())
     }
 
-    /// Rejects a process whose rules contradict those of its namespace, or may have come to do so since it has started.
+    /// Rejects a process whose rules contradict those of its namespace or of a live peer, or may have come to do so since it has started.
     fn check_rules(&self, view: &View<'_>, own: &PeerRules, last_heartbeat: Option<Revision>) -> Result<(), Rejection> {
         check_rules_size(&own.rules)?;
         let namespace = view.mesh.namespace(&own.namespace);
@@ -244,6 +244,17 @@ impl JoinPeer {
                 flag: list.flag().to_owned(),
                 own: own.rules.list(list).to_vec(),
                 declared: declared.rules.list(list).to_vec(),
+            });
+        }
+
+        let mut others = view.mesh.live_peers_with_other_keys(&self.id, own);
+        if let Some((peer, rules)) = others.next() {
+            return Err(Rejection::KeyRulesDifferFromPeer {
+                namespace: namespace.id.clone(),
+                own: own.rules.keys.clone(),
+                peer: peer.id.clone(),
+                keys: rules.keys.clone(),
+                peers: 1 + others.count() as u64,
             });
         }
 

@@ -2,7 +2,7 @@
 
 use crate::{
     Effects, Event, Handler, ObservePeers, Record, Rejection, View,
-    record::{Health, Kind, Peer},
+    record::{Health, Kind, Peer, PeerRules},
 };
 
 /// Maximum number of peers per batch.
@@ -23,6 +23,7 @@ impl Handler for ObservePeers {
             return Err(Rejection::invalid("seen", why));
         }
         let mut effects = Effects::default();
+        let mut returned: Vec<&PeerRules> = Vec::new();
         for (id, from, to) in &self.seen {
             let Some(before) = view.mesh.peer(id).filter(|peer| peer.health == *from && from != to) else {
                 continue;
@@ -34,6 +35,16 @@ impl Handler for ObservePeers {
             if view.mesh.has_outdated_keys(before) {
                 continue;
             }
+            // The state still shows the peers that return earlier in this batch as dead.
+            if *from == Health::Dead
+                && let Some(own) = before.requests()
+            {
+                if returned.iter().any(|other| view.mesh.are_keys_in_conflict(own, other)) {
+                    continue;
+                }
+                returned.push(own);
+            }
+
             let after = Peer {
                 health: *to,
                 health_since_ms: view.stamp.mesh_time_ms,

@@ -19,5 +19,32 @@ macro_rules! level_7 {
             ),
             measure: (format!("{peers} running"), 0),
         }
+
+        /// A joining process could find other keys than a live peer, in a namespace that declares no key rules.
+        KeyRulesDifferFromPeer {
+            /// The namespace.
+            namespace: NamespaceId,
+            /// The process's key rules.
+            own: Vec<String>,
+            /// The first such peer.
+            peer: PeerId,
+            /// That peer's key rules.
+            keys: Vec<String>,
+            /// The number of such peers.
+            peers: u64,
+        } => {
+            code: "request_rules_differ",
+            detail: format!(
+                "cannot join: the process has `{}`, but live peer `{peer}` of namespace `{namespace}` has `{}`, \
+                 so a key would get two owners",
+                describe("--key", own),
+                describe("--key", keys)
+            ),
+            hint: format!(
+                "start the process with that peer's key rules; you may append further ones. To replace the rules, stop every \
+                 peer that has them ({peers} now), and wait until `mesh peers list` shows none of them alive or suspect"
+            ),
+            measure: (describe("--key", own), describe("--key", keys)),
+        }
     } };
 }

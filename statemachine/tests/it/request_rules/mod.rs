@@ -2,6 +2,7 @@
 
 pub mod generator;
 mod one_owner;
+mod undeclared;
 
 use statemachine::{
     Command, CreateNamespaceWithRules, DeleteNamespace, DeregisterPeer, JoinPeerWithRules, Rejection, RulesChange,
@@ -313,5 +314,20 @@ fn rules_need_feature_level_6() {
     ];
     for command in commands {
         assert_eq!(refusal(&mut world, command), "feature_level_too_low");
+    }
+}
+
+#[test]
+fn whole_hosts_and_patterns_of_hosts_need_feature_level_7() {
+    for rule in ["host", "host:{key}.example.com"] {
+        let mut old = World::at_level(6);
+        assert_eq!(refusal(&mut old, create_with(keys(rule))), "feature_level_too_low");
+        run(&mut old, create_with(keys("host:1")));
+        assert_eq!(refusal(&mut old, declare(keys(rule))), "feature_level_too_low");
+        assert_eq!(refusal(&mut old, join_with(0, 1, keys(rule))), "feature_level_too_low");
+
+        let mut world = World::new();
+        run(&mut world, create_with(keys(rule)));
+        run(&mut world, join_with(0, 1, keys(rule)));
     }
 }

@@ -159,9 +159,10 @@ impl Run {
         }
     }
 
-    /// All processes that can hold a lease read requests alike, or their records show the difference to the status.
+    /// All processes that can hold a lease read requests alike.
     fn assert_one_owner(&self) {
         let declared = &declared(&self.world).keys;
+        let mut live: Vec<&[String]> = Vec::new();
         for (peer, process) in &self.processes {
             let record = self.world.state.mesh.peer(&peer_id(*peer));
             let Some(record) = record.filter(|record| record.health != Health::Dead) else {
@@ -178,6 +179,15 @@ impl Run {
                 self.seed,
                 process.keys
             );
+
+            let agrees = |other: &&[String]| other.starts_with(&process.keys) || process.keys.starts_with(other);
+            assert!(
+                live.iter().all(agrees),
+                "seed {}: {:?} beside {live:?}",
+                self.seed,
+                process.keys
+            );
+            live.push(&process.keys);
         }
     }
 }

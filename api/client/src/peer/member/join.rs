@@ -104,7 +104,7 @@ impl Join {
     }
 
     /// Tells the mesh how this process reads the requests of `namespace`: the keys that it uses, and its own reads and streams.
-    /// The mesh refuses the join with `request_rules_differ` if they contradict the namespace's rules.
+    /// The mesh refuses the join with `request_rules_differ` if they contradict the namespace's rules, or a live peer's key rules.
     pub fn request_rules(mut self, namespace: &str, rules: RequestRules) -> Self {
         namespace.clone_into(&mut self.request.requests_namespace);
         self.request.requests = Some(rules);

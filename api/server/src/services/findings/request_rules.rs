@@ -19,6 +19,8 @@ struct Reported<'a> {
 }
 
 /// Returns the finding for the first undeclared list on which two live peers disagree.
+///
+/// Peers disagree on the keys only if both have joined below feature level 7.
 pub(super) fn of_disagreement(mesh: &MeshState, namespace: &Namespace) -> Option<Finding> {
     let is_undeclared = |list: &List| namespace.requests.rules.list(*list).is_empty();
     List::ALL.into_iter().filter(is_undeclared).find_map(|list| {

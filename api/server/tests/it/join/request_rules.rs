@@ -1,5 +1,6 @@
 //! A namespace's request rules, and the finding for peers that disagree.
 
+use meshkit_api_server::Config;
 use serde_json::{Value, json};
 use statemachine::{
     ObservePeers,
@@ -191,7 +192,8 @@ async fn keys_change_only_after_their_peers_are_dead_and_those_cannot_return() {
 
 #[tokio::test]
 async fn peers_that_disagree_on_an_undeclared_list_are_a_critical_finding() {
-    let world = World::one().await;
+    // Later levels refuse a peer whose keys differ.
+    let world = World::at_level(1, Config::default(), 6).await;
     let service = orders(&world).await;
     join(&service, "a", json!({ "keys": ["path:2"], "reads": ["GET", "HEAD"] }))
         .await
