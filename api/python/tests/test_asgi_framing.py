@@ -6,6 +6,7 @@ import threading
 from collections.abc import Iterator
 from contextlib import ExitStack, closing, suppress
 from http.client import HTTPConnection, IncompleteRead
+from pathlib import Path
 from queue import Queue
 from socketserver import StreamRequestHandler, ThreadingTCPServer
 from typing import Any
@@ -32,6 +33,7 @@ class Owner(ThreadingTCPServer):
     script = b""
     entry = ""
     """The public address of the worker that forwards to this owner."""
+    entry_log = Path()
 
     def __init__(self) -> None:
         super().__init__(("127.0.0.1", 0), Exchange)
@@ -64,7 +66,8 @@ def owner(request: pytest.FixtureRequest, shared: DevMesh, tmp_path_factory: pyt
         member = stack.enter_context(Member.join(service.name, endpoint, context=shared.context, timeout=PATIENCE))
         wait_for(lambda: member.shards)
         env = {"AIOHTTP_NO_EXTENSIONS": "1"} if request.param == "Python parser" else {}
-        server.entry = service.start(UVICORN, "asgi_app:app", **env).address()
+        worker = service.start(UVICORN, "asgi_app:app", **env)
+        server.entry, server.entry_log = worker.address(), worker.log
         yield server
 
 
@@ -95,6 +98,17 @@ def script(status: int, body: bytes, *headers: str) -> bytes:
 def test_response_with_doubtful_framing_gets_502(owner: Owner, body: bytes, headers: list[str]) -> None:
     owner.script = script(200, body, *headers)
     assert call(owner.entry, "GET /inspect/a").status == 502
+
+
+def test_log_of_a_failed_hop_does_not_have_the_key(owner: Owner) -> None:
+    def warnings() -> list[str]:
+        return [line for line in owner.entry_log.read_text().splitlines() if "cannot forward" in line]
+
+    owner.script = b"no response of HTTP\r\n\r\n"
+    earlier = warnings()
+    # The worker logs only one such line each second.
+    wait_for(lambda: call(owner.entry, "GET /inspect/session-of-ann").status == 502 and warnings() != earlier)
+    assert "session-of-ann" not in warnings()[-1]
 
 
 @pytest.mark.parametrize(

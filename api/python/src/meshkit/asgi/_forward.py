@@ -50,11 +50,12 @@ class Forwarder:
         except (aiohttp.ClientError, OSError, ValueError) as error:
             if self._has_client_left:
                 return None
-            warn_throttled("cannot forward a request to peer %s: %s: %s", to.peer, type(error).__name__, error)
+            cause = self._describe(error, to.peer)
+            # The text of aiohttp's errors can have the request's URL or the response's headers, and so a secret key.
+            warn_throttled("cannot forward a request to peer %s: %s: %s", to.peer, type(error).__name__, cause)
             if self._response_began:
                 # The server closes the connection, which tells the client that the response is incomplete.
                 return None
-            cause = self._describe(error, to.peer)
             if isinstance(to, Reader) and self._request.body.kept is not None:
                 return cause
             raise HttpError(
