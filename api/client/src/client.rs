@@ -61,6 +61,8 @@ pub struct Client {
 #[derive(Clone)]
 struct Shared {
     endpoints: Vec<Endpoint>,
+    /// The context from which the client was made.
+    context: Option<Arc<Context>>,
     /// The context's CA file.
     ca_path: Option<std::path::PathBuf>,
     pool: Arc<Pool>,
@@ -212,6 +214,11 @@ impl Client {
     /// Returns true if the client may have another credential than the one that it began with.
     pub(crate) fn has_new_credential(&self) -> bool {
         self.shared.credentials.has_new_credential() || self.shared.can_use_peer_secret()
+    }
+
+    /// Returns the context from which the client was made, if there was one.
+    pub fn context(&self) -> Option<&Context> {
+        self.shared.context.as_deref()
     }
 
     /// Returns the configured endpoints.

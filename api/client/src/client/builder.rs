@@ -16,6 +16,7 @@ use crate::{
 
 /// Builds a [`Client`] with options that a [`Context`] does not have.
 pub struct Builder {
+    context: Option<Arc<Context>>,
     endpoints: Vec<Endpoint>,
     connector: Arc<dyn Connect>,
     transport: Transport,
@@ -37,6 +38,7 @@ impl Client {
     /// Returns a builder with these endpoints and a custom connector.
     pub fn builder(endpoints: Vec<Endpoint>, connector: Arc<dyn Connect>) -> Builder {
         Builder {
+            context: None,
             endpoints,
             connector,
             transport: Transport::Auto,
@@ -76,6 +78,7 @@ impl Builder {
             None => TlsConnect::new(None, None)?,
         };
         let mut builder = Client::builder(endpoints, Arc::new(connector));
+        builder.context = Some(Arc::new(context.clone()));
         builder.credential = context.credential().clone();
         builder.timeout = context.timeout();
         builder.transport = context.transport().value;
@@ -196,6 +199,7 @@ impl Builder {
         };
         Ok(Client {
             shared: Arc::new(Shared {
+                context: self.context,
                 ca_path: self.tls_files.as_ref().map(|files| files.ca_path.clone()),
                 credentials: Arc::new(Credentials::new(
                     self.tls_files,
