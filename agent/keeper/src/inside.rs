@@ -2,11 +2,13 @@
 //!
 //! It exits only after all the command's descendants have, and holds the agent's exit proof until then.
 //! Its input is a socket, on which the agent sends [`Order`]s. The end of that input kills the command.
-//! The [`spawner`] starts it, and it has one thread that sleeps while nothing happens.
+//! The [`spawner`] starts it, and it has one thread that sleeps while nothing happens. Only [`output`] adds others.
 //! If the keeper itself is killed, the kernel kills the descendants ([`tether`]), and the agent waits for them.
 
 mod delivery;
+mod lines;
 pub(crate) mod log;
+mod output;
 mod search;
 pub(crate) mod spawner;
 pub(crate) mod tether;
@@ -14,7 +16,8 @@ pub(crate) mod tether;
 use std::{
     fs::File,
     io,
-    os::fd::{AsFd as _, OwnedFd},
+    os::fd::{AsFd as _, BorrowedFd, OwnedFd},
+    path::Path,
     process::Command,
     time::{Duration, Instant},
 };
@@ -27,12 +30,14 @@ use rustix::{
     },
 };
 
-use self::{delivery::Termination, tether::Tethers};
+use self::{delivery::Termination, output::Pipes, tether::Tethers};
 use crate::{
+    Program,
     kernel::{self, ChildSignals, KillTimer, kill},
-    order::{Order, Program, boot_time_ms},
+    order::{Order, boot_time_ms},
     procfs::{self, Tree},
     proof::ProofShare,
+    report::{Report, Summary},
 };
 
 /// The interval between searches for orphans during a stop.
@@ -41,6 +46,8 @@ pub(crate) const CHECK_EVERY: Duration = Duration::from_millis(100);
 const OVERDUE_MS: u64 = 100;
 /// The interval between errors about a process that the keeper cannot kill.
 const COMPLAIN_EVERY: Duration = Duration::from_secs(5);
+/// After the command's end, the keeper waits this long for the agent's streams to take the remaining lines.
+const FLUSH_WITHIN: Duration = Duration::from_secs(1);
 /// The exit code that stands for `SIGKILL`.
 pub const KILLED: u8 = 137;
 /// The exit code that stands for `SIGTERM`.
@@ -48,8 +55,9 @@ const TERMINATED: u8 = 143;
 /// The exit code for a command that cannot be started, as for a wrong flag of `mesh`.
 const UNSTARTED: u8 = 2;
 
-struct Keeper {
-    orders: OwnedFd,
+struct Keeper<'a> {
+    orders: BorrowedFd<'a>,
+    pipes: &'a mut Pipes,
     child_signals: ChildSignals,
     tethers: Tethers,
     timer: KillTimer,
@@ -67,27 +75,47 @@ struct Keeper {
 }
 
 /// Runs the command that an agent names on this socket, and returns its exit code as a shell would.
-fn run(orders: OwnedFd) -> u8 {
+fn run(orders: &OwnedFd) -> u8 {
     let Ok(program) = Program::receive(orders.as_fd()) else {
         return KILLED;
     };
-    let title = ["mesh", "keeper", "--"].into_iter();
-    procfs::set_command_line(title.chain(program.command.iter().map(String::as_str)));
+    if let Some(label) = program.label() {
+        log::set_label(label);
+    }
 
-    let code = keep(orders, &program).unwrap_or_else(|error| {
-        let name = program.command.first().map_or("", String::as_str);
-        log::write(format!(
-            "error: cannot run `{name}`: {error}\nhint: check the command after `--`, and that it is executable\n"
+    // Arguments can be secrets, which `ps` stops showing for the command once that has become another program.
+    let name = program.command.first().map_or("", String::as_str);
+    let file_name = Path::new(name).file_name().and_then(|name| name.to_str());
+    procfs::set_command_line(["mesh", "keeper", "--"].into_iter().chain(file_name));
+
+    let mut pipes = Pipes::default();
+    let mut summary = Summary::default();
+    let code = keep(orders.as_fd(), &program, &mut pipes, &mut summary).unwrap_or_else(|error| {
+        let line = format!("error: cannot run `{name}`: {error}");
+        log::write(&format!(
+            "{line}\nhint: check the command after `--`, and that it is executable\n"
         ));
+        pipes.remember(&line);
         UNSTARTED
     });
-    log::flush();
+
+    let deadline = Instant::now() + FLUSH_WITHIN;
+    pipes.finish(deadline, &mut summary);
+    log::flush(deadline);
+    Report::Ended(summary).send(orders.as_fd());
     code
 }
 
-fn keep(orders: OwnedFd, program: &Program) -> io::Result<u8> {
-    let mut keeper = Keeper::new(orders, program.to_command()?)?;
+/// Returns the command's exit code, once all its descendants have ended.
+fn keep(orders: BorrowedFd<'_>, program: &Program, pipes: &mut Pipes, summary: &mut Summary) -> io::Result<u8> {
+    let mut command = program.to_command()?;
+    if program.label().is_some() {
+        pipes.connect(&mut command)?;
+    }
+
+    let mut keeper = Keeper::new(orders, pipes, command)?;
     let result = keeper.obey();
+    summary.has_passed_deadline = boot_time_ms() >= keeper.deadline_ms;
     keeper.kill_descendants();
     if let Some(proof) = keeper.proof {
         proof.release();
@@ -101,14 +129,15 @@ fn keep(orders: OwnedFd, program: &Program) -> io::Result<u8> {
     })
 }
 
-impl Keeper {
-    fn new(orders: OwnedFd, command: Command) -> io::Result<Self> {
+impl<'a> Keeper<'a> {
+    fn new(orders: BorrowedFd<'a>, pipes: &'a mut Pipes, command: Command) -> io::Result<Self> {
         setpgid(None, None)?;
         set_child_subreaper(Some(getpid()))?;
         // A stopped keeper would not see the end of its input.
         set_parent_process_death_signal(Some(Signal::CONT))?;
         Ok(Self {
             orders,
+            pipes,
             child_signals: ChildSignals::new()?,
             tethers: Tethers::start()?,
             timer: KillTimer::new()?,
@@ -125,11 +154,14 @@ impl Keeper {
     /// Follows the agent's orders until all remaining descendants must be killed.
     fn obey(&mut self) -> io::Result<()> {
         loop {
-            let [has_order, has_signal, has_group_call] = kernel::wait_for_input(
+            let [output, errors] = self.pipes.silent();
+            let [has_order, has_signal, has_group_call, has_output, has_errors] = kernel::wait_for_input(
                 [
-                    Some(self.orders.as_fd()),
+                    Some(self.orders),
                     Some(self.child_signals.as_fd()),
                     self.tethers.calls(),
+                    output,
+                    errors,
                 ],
                 self.time_to_sleep(),
             );
@@ -144,6 +176,7 @@ impl Keeper {
                 return Ok(());
             }
 
+            self.pipes.pass_on([has_output, has_errors]);
             if has_group_call {
                 self.tethers.admit_call();
             }
@@ -153,7 +186,7 @@ impl Keeper {
             if let Some(termination) = &mut self.termination
                 && !termination.advance(boot_time_ms())
             {
-                tracing::warn!("the command has not exited within --drain after SIGTERM: killing it");
+                tracing::warn!("the command has not exited in time after SIGTERM: killing it");
                 return Ok(());
             }
         }
@@ -171,7 +204,7 @@ impl Keeper {
 
     /// Carries out the next order. Returns false if the keeper must end.
     fn take_order(&mut self) -> io::Result<bool> {
-        let Ok((order, file)) = Order::receive(self.orders.as_fd()) else {
+        let Ok((order, file)) = Order::receive(self.orders) else {
             return Ok(false);
         };
         match (order, self.command) {
@@ -185,13 +218,25 @@ impl Keeper {
                 self.proof = file.map(File::from).map(|file| ProofShare { file, mark });
             }
             (Order::Forward(number), Some(command)) => delivery::forward(command, number),
-            (Order::Terminate { signal, grace_ms }, Some(command)) if self.termination.is_none() => {
-                let now_ms = boot_time_ms();
-                let termination = Termination::new(command, signal, now_ms, grace_ms);
-                self.termination.insert(termination).advance(now_ms);
-            }
             (Order::Terminate { .. }, _) if self.unstarted.is_some() => return Ok(false),
-            (Order::Forward(_) | Order::Terminate { .. } | Order::Spawn | Order::Program, _) => {}
+            (
+                Order::Terminate {
+                    signal,
+                    grace_ms,
+                    spared_until_ms,
+                },
+                command,
+            ) => {
+                let now_ms = boot_time_ms();
+                if self.termination.is_none() {
+                    self.termination = command.map(|command| Termination::new(command, signal, now_ms, grace_ms));
+                }
+                if let Some(termination) = &mut self.termination {
+                    termination.spare_until(spared_until_ms);
+                    termination.advance(now_ms);
+                }
+            }
+            (Order::Forward(_) | Order::Spawn | Order::Program, _) => {}
         }
         Ok(true)
     }

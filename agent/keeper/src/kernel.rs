@@ -14,13 +14,15 @@ use std::{
     time::{Duration, Instant},
 };
 
+use landlock::{RulesetCreated, RulesetStatus};
 use libc::{BPF_ABS, BPF_JEQ, BPF_JMP, BPF_LD, BPF_RET, BPF_W, c_int, sock_filter, sock_fprog};
 use rustix::{
     io::Errno,
     net::{AddressFamily, SocketFlags, SocketType, socketpair},
     process::{Pid, Resource, Rlimit, geteuid, setrlimit},
-    thread::set_thread_res_uid,
+    thread::{CapabilitySet, capabilities, set_capabilities, set_thread_res_uid},
 };
+use tokio::io::{Interest, unix::AsyncFd};
 
 use super::procfs;
 
@@ -66,6 +68,12 @@ pub(crate) fn wait_for_input<const N: usize>(files: [Option<BorrowedFd<'_>>; N],
             return files.map(|file| file.revents != 0);
         }
     }
+}
+
+/// Registers a descriptor with the runtime, so that a task can wait for its input.
+pub(crate) fn watch_input(file: BorrowedFd<'_>) -> io::Result<AsyncFd<BorrowedFd<'_>>> {
+    // SAFETY: The result borrows the descriptor, which therefore stays open and unchanged.
+    Ok(unsafe { AsyncFd::register_with_interest(file, Interest::READABLE) }?)
 }
 
 pub(crate) fn ignore_signal(signal: c_int) {
@@ -167,6 +175,29 @@ pub(crate) fn set_before_exec(command: &mut Command, open_files: Rlimit, ignored
     };
     // SAFETY: The closure only makes system calls. It neither allocates nor locks.
     unsafe { command.pre_exec(set) };
+}
+
+/// Makes a command start in a Landlock domain, with `no_new_privs`, and without some capabilities.
+pub(crate) fn confine_before_exec(command: &mut Command, ruleset: RulesetCreated, dropped: CapabilitySet) {
+    let mut ruleset = Some(ruleset);
+    let confine = move || {
+        let ruleset = ruleset.take().ok_or(Errno::INVAL)?;
+        let status = ruleset.restrict_self().map_err(|_| io::Error::last_os_error())?;
+        if status.ruleset == RulesetStatus::NotEnforced || !status.no_new_privs {
+            return Err(Errno::NOSYS.into());
+        }
+
+        // Under `no_new_privs`, not even root gets a capability back at `execve`.
+        let mut sets = capabilities(None)?;
+        if sets.permitted.intersects(dropped) {
+            sets.effective -= dropped;
+            sets.permitted -= dropped;
+            set_capabilities(None, sets)?;
+        }
+        Ok(())
+    };
+    // SAFETY: The closure only makes system calls. It neither allocates nor locks.
+    unsafe { command.pre_exec(confine) };
 }
 
 /// Makes the kernel kill a process group when this is dropped, or when this process ends in any way.

@@ -10,6 +10,9 @@ use std::{
 
 use rustix::process::{Pid, Uid, getpid};
 
+/// The unit of times in `/proc`, which is `USER_HZ`.
+pub(crate) const TICKS_PER_SECOND: u64 = 100;
+
 /// Programs for a container's process 1 that exit when their child does.
 pub(crate) const INITS: [&str; 6] = [
     "catatonit",
@@ -28,6 +31,10 @@ pub(crate) struct Process {
     pub group: Option<Pid>,
     /// The time of its start, in clock ticks since the boot.
     pub start_ticks: u64,
+    /// Its time on processors, in clock ticks.
+    pub own_ticks: u64,
+    /// The time on processors of the descendants that it has reaped, in clock ticks.
+    pub reaped_ticks: u64,
     /// True if it only waits to be reaped.
     pub has_exited: bool,
     handled: u64,
@@ -49,6 +56,8 @@ impl Process {
             parent: parse_id(field(4)?),
             group: parse_id(field(5)?),
             start_ticks: number(22)?,
+            own_ticks: number(14)? + number(15)?,
+            reaped_ticks: number(16)? + number(17)?,
             // The first thread is a zombie as soon as it exits, although others may run on.
             has_exited: field(3)? == "Z" && number(20)? <= 1,
             handled: number(32)? | number(34)?,
@@ -198,9 +207,13 @@ pub(crate) fn latest_id() -> Option<Pid> {
 
 /// Returns the first value in a line of `/proc/PID/status`.
 fn status_value(id: Pid, label: &str) -> Option<String> {
-    let status = fs::read(format!("/proc/{id}/status")).ok()?;
-    let status = String::from_utf8_lossy(&status);
-    let values = status.lines().find_map(|line| line.strip_prefix(label))?;
+    labelled_value(id, "status", label)
+}
+
+fn labelled_value(id: Pid, file: &str, label: &str) -> Option<String> {
+    let text = fs::read(format!("/proc/{id}/{file}")).ok()?;
+    let text = String::from_utf8_lossy(&text);
+    let values = text.lines().find_map(|line| line.strip_prefix(label))?;
     values.split_whitespace().next().map(str::to_owned)
 }
 
@@ -210,6 +223,35 @@ pub(crate) fn process_of_thread(thread: Pid) -> Option<Pid> {
 
 pub(crate) fn real_user(id: Pid) -> Option<Uid> {
     status_value(id, "Uid:")?.parse().ok().map(Uid::from_raw)
+}
+
+/// Returns a process's proportional share of resident memory. Another user's process shows only its whole resident size.
+pub(crate) fn memory_bytes(id: Pid) -> Option<u64> {
+    let kibibytes = labelled_value(id, "smaps_rollup", "Pss:").or_else(|| status_value(id, "VmRSS:"))?;
+    Some(kibibytes.parse::<u64>().ok()? * 1_024)
+}
+
+/// Lists the inode numbers of a process's sockets. Another user's process gives the error `PermissionDenied`.
+pub(crate) fn socket_inodes(id: Pid) -> io::Result<Vec<u32>> {
+    let mut inodes = Vec::new();
+    for descriptor in fs::read_dir(format!("/proc/{id}/fd"))? {
+        match fs::read_link(descriptor?.path()) {
+            Ok(target) => inodes.extend(parse_socket(&target)),
+            // The descriptor has just been closed.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(inodes)
+}
+
+fn parse_socket(target: &Path) -> Option<u32> {
+    target
+        .to_str()?
+        .strip_prefix("socket:[")?
+        .strip_suffix(']')?
+        .parse()
+        .ok()
 }
 
 /// Returns a bit for each signal that this process ignores. Unlike [`Process::ignores`], it knows real-time signals.

@@ -23,6 +23,9 @@ const SHELLS: [&str; 7] = ["sh", "ash", "bash", "busybox", "dash", "ksh", "zsh"]
 /// These pass few signals on, and only to their shell. They exit when that does.
 const RUNNERS: [&str; 3] = ["npm", "pnpm", "yarn"];
 
+/// This passes no signal on. It dies of one, and may then take all its processes with it, before they have saved.
+const SANDBOX: &str = "bwrap";
+
 /// Opens the command's input. It is writable, unlike the `/dev/null` that a shell opens for a background job.
 pub(super) fn foreground_input() -> io::Result<File> {
     File::options().read(true).write(true).open("/dev/null")
@@ -64,6 +67,10 @@ impl Delivery {
 
     /// Lists the processes at or below `process` that must get a signal, parents first. None gets it from another one.
     fn recipients<'a>(self, tree: &'a Tree, process: &'a Process) -> Vec<&'a Process> {
+        if process.name == SANDBOX {
+            return self.recipients_in_sandbox(tree, process);
+        }
+
         let is_stop = matches!(self, Self::Stop(_));
         let handles = self.is_handled_by(process);
         let is_runner = is_runner(process);
@@ -79,6 +86,25 @@ impl Delivery {
             found.insert(0, process);
         }
         found
+    }
+
+    /// A sandbox ends with its command, so no wrapper in it may die of the signal while a server lives.
+    fn recipients_in_sandbox<'a>(self, tree: &'a Tree, sandbox: &Process) -> Vec<&'a Process> {
+        let mut found = self.servers_below(tree, sandbox);
+        if found.is_empty() {
+            found = tree.descendants(sandbox.id);
+            found.retain(|process| process.name != SANDBOX);
+        }
+        found
+    }
+
+    /// Lists the recipients below a process, and looks past all processes that have no handler.
+    fn servers_below<'a>(self, tree: &'a Tree, process: &Process) -> Vec<&'a Process> {
+        let servers = |child: &'a Process| match self.is_handled_by(child) && !is_runner(child) {
+            true => self.recipients(tree, child),
+            false => self.servers_below(tree, child),
+        };
+        tree.children(process.id).iter().flat_map(servers).collect()
     }
 
     /// Returns the recipients of a signal for `process`. If none handles it, the process itself gets it.
@@ -133,6 +159,8 @@ pub(super) struct Termination {
     grace_ms: u64,
     /// The end of the grace of the server that got its signal last.
     kill_ms: u64,
+    /// Nothing is killed before this time, even if the grace has ended.
+    spared_until_ms: u64,
 }
 
 impl Termination {
@@ -161,10 +189,15 @@ impl Termination {
             spared_sigterm: Vec::new(),
             turns,
             servers,
-            late_ms: now_ms + grace_ms / 2,
+            late_ms: now_ms.saturating_add(grace_ms / 2),
             grace_ms,
-            kill_ms: now_ms + grace_ms,
+            kill_ms: now_ms.saturating_add(grace_ms),
+            spared_until_ms: 0,
         }
+    }
+
+    pub fn spare_until(&mut self, time_ms: u64) {
+        self.spared_until_ms = time_ms;
     }
 
     pub fn is_server(&self, id: Pid) -> bool {
@@ -186,8 +219,8 @@ impl Termination {
     /// Returns false once the grace has ended.
     pub fn advance(&mut self, now_ms: u64) -> bool {
         let tree = Tree::read_own();
-        if now_ms >= self.kill_ms {
-            return self.fall_back_to_sigterm(&tree, now_ms);
+        if now_ms >= self.kill_ms && !self.fall_back_to_sigterm(&tree, now_ms) && now_ms >= self.spared_until_ms {
+            return false;
         }
 
         let is_late = now_ms >= self.late_ms;
@@ -203,7 +236,7 @@ impl Termination {
             };
             if is_due {
                 if turn == Turn::Late {
-                    self.kill_ms = self.kill_ms.max(self.late_ms + self.grace_ms);
+                    self.kill_ms = self.kill_ms.max(self.late_ms.saturating_add(self.grace_ms));
                 }
                 self.terminate(&tree, child);
             }
@@ -229,7 +262,7 @@ impl Termination {
             send_signal(process.id, SIGTERM);
         }
         self.signal = SIGTERM;
-        self.kill_ms = now_ms + self.grace_ms;
+        self.kill_ms = now_ms.saturating_add(self.grace_ms);
         true
     }
 

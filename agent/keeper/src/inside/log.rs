@@ -2,23 +2,28 @@
 
 use std::{
     io::{self, Write},
-    sync::atomic::{AtomicUsize, Ordering},
+    sync::{
+        OnceLock,
+        atomic::{AtomicUsize, Ordering},
+    },
     thread,
     time::{Duration, Instant},
 };
 
 /// Further lines are dropped while this many wait.
 const LINES_MAX: usize = 16;
-const FLUSH_WITHIN: Duration = Duration::from_secs(1);
+/// A label leaves most of a line's room to the text.
+const LABEL_CHARACTERS_MAX: usize = 256;
 
 static WAITING: AtomicUsize = AtomicUsize::new(0);
+static PREFIX: OnceLock<String> = OnceLock::new();
 
 /// A writer for `tracing`, which passes each event in one call.
 pub struct Lines;
 
 impl Write for Lines {
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
-        write(String::from_utf8_lossy(line).into_owned());
+        write(&String::from_utf8_lossy(line));
         Ok(line.len())
     }
 
@@ -27,9 +32,21 @@ impl Write for Lines {
     }
 }
 
-pub(super) fn write(line: String) {
+/// Makes all lines of this keeper and of its command begin with a label.
+pub(super) fn set_label(label: &str) {
+    let printable = label.chars().filter(|character| !character.is_control());
+    PREFIX.get_or_init(|| format!("[{}] ", String::from_iter(printable.take(LABEL_CHARACTERS_MAX))));
+}
+
+/// Returns the text with which each line begins.
+pub(super) fn prefix() -> &'static str {
+    PREFIX.get().map_or("", String::as_str)
+}
+
+pub(super) fn write(text: &str) {
+    let text = String::from_iter(text.split_inclusive('\n').flat_map(|line| [prefix(), line]));
     let print = move || {
-        io::stderr().write_all(line.as_bytes()).ok();
+        io::stderr().write_all(text.as_bytes()).ok();
         WAITING.fetch_sub(1, Ordering::Relaxed);
     };
     if WAITING.fetch_add(1, Ordering::Relaxed) >= LINES_MAX || thread::Builder::new().spawn(print).is_err() {
@@ -37,10 +54,9 @@ pub(super) fn write(line: String) {
     }
 }
 
-/// Waits up to a second for the lines that are not written yet.
-pub(super) fn flush() {
-    let began = Instant::now();
-    while WAITING.load(Ordering::Relaxed) > 0 && began.elapsed() < FLUSH_WITHIN {
+/// Waits for the lines that are not written yet.
+pub(super) fn flush(deadline: Instant) {
+    while WAITING.load(Ordering::Relaxed) > 0 && Instant::now() < deadline {
         thread::sleep(Duration::from_millis(1));
     }
 }

@@ -15,12 +15,11 @@ use std::{
 use libc::{SIGALRM, SIGHUP, SIGINT, SIGIO, SIGPROF, SIGPWR, SIGQUIT, SIGTERM, SIGUSR1, SIGUSR2, SIGVTALRM, SIGWINCH};
 use rustix::{
     io::Errno,
-    net::{SendFlags, send},
     process::{Pid, Signal, WaitOptions, getpid, getppid, set_parent_process_death_signal, waitpid},
 };
 
 use super::search::Search;
-use crate::{kernel, order::Order, procfs::Process};
+use crate::{kernel, order::Order, procfs::Process, report::Report};
 
 /// The first argument with which `mesh` is a spawner.
 pub const SPAWNER_ARGUMENT: &str = "spawner";
@@ -77,8 +76,11 @@ fn prepare() {
 /// The first copy exits as soon as it has made the second. That one is the keeper, and the agent adopts it.
 fn fork_keeper(orders: OwnedFd) -> Option<u8> {
     let reply = |result: Result<Pid, Errno>| {
-        let number = result.map_or_else(|error| -error.raw_os_error(), Pid::as_raw_pid);
-        send(&orders, &number.to_be_bytes(), SendFlags::NOSIGNAL).ok();
+        let report = match result {
+            Ok(keeper) => Report::Started(keeper.as_raw_pid()),
+            Err(error) => Report::Unstarted(error.raw_os_error()),
+        };
+        report.send(orders.as_fd());
     };
 
     if let Some(copy) = kernel::fork().transpose() {
@@ -95,5 +97,5 @@ fn fork_keeper(orders: OwnedFd) -> Option<u8> {
 
     // The agent must see the end of the spawner's socket when the spawner dies.
     let replaced = File::open("/dev/null").and_then(|null| kernel::replace_input(null.as_fd()));
-    Some(replaced.map_or(super::UNSTARTED, |()| super::run(orders)))
+    Some(replaced.map_or(super::UNSTARTED, |()| super::run(&orders)))
 }

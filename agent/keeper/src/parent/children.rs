@@ -4,32 +4,31 @@ use std::{
     collections::BTreeSet,
     env,
     fs::File,
-    io,
+    io::{self, ErrorKind},
     os::fd::{AsFd as _, OwnedFd},
-    sync::{Arc, LazyLock, OnceLock, Weak},
+    sync::{Arc, LazyLock, OnceLock},
 };
 
 use parking_lot::Mutex;
 use rustix::process::{Pid, WaitStatus, getpid, getppid, set_child_subreaper};
 use tokio::{
     signal::unix::{Signal, SignalKind, signal},
-    sync::watch,
     time::{sleep, timeout},
 };
 
-use super::{
-    foreign, signals,
-    spawner::{self, Spawner},
-};
+use super::{foreign, link::Link, signals, spawner::Spawner};
 use crate::{
-    Error,
+    Error, Program,
     inheritance::Inheritance,
-    inside::{CHECK_EVERY, exit_code, reap, tether},
+    inside::{CHECK_EVERY, KILLED, exit_code, reap, tether},
     kernel::{kill, send_signal},
-    order::{Order, Program},
+    order::{Order, boot_time_ms},
     procfs::{self, INITS, Process, Tree},
     proof::ProofShare,
 };
+
+/// The unit of a process's start time in `/proc`.
+const TICK_MS: u64 = 1_000 / procfs::TICKS_PER_SECOND;
 
 /// True if the agent is the main process of a container or a systemd unit, whose other processes are killed with it.
 static IS_CONTAINED: LazyLock<bool> = LazyLock::new(|| {
@@ -42,20 +41,19 @@ static IS_CONTAINED: LazyLock<bool> = LazyLock::new(|| {
 /// The agent's state at its start.
 static INHERITANCE: OnceLock<Inheritance> = OnceLock::new();
 
-/// The keepers whose descendants may live.
+/// The keepers that have been asked for, and whose descendants may live.
 static KEEPERS: Mutex<Vec<Entry>> = Mutex::new(Vec::new());
 
 /// `None` before the first keeper, and after its death.
 static SPAWNER: Mutex<Option<Spawner>> = Mutex::new(None);
 
 struct Entry {
-    id: Pid,
+    link: Arc<Link>,
+    /// The keeper has not started before this time.
     start_ticks: u64,
-    socket: Weak<OwnedFd>,
     proof: Option<ProofShare>,
     /// The keeper's status, once it is reaped.
     status: Option<WaitStatus>,
-    exit: watch::Sender<Option<u8>>,
 }
 
 impl Entry {
@@ -64,8 +62,13 @@ impl Entry {
         self.status.is_some_and(WaitStatus::signaled)
     }
 
-    fn runs_on(&self, socket: &Arc<OwnedFd>) -> bool {
-        self.status.is_none() && self.socket.as_ptr() == Arc::as_ptr(socket)
+    /// Returns the keeper's id for as long as no other process can have that id.
+    fn running_id(&self) -> Option<Pid> {
+        self.link.id().filter(|_| self.status.is_none())
+    }
+
+    fn runs_on(&self, link: &Arc<Link>) -> bool {
+        self.status.is_none() && Arc::ptr_eq(&self.link, link)
     }
 }
 
@@ -100,31 +103,49 @@ pub fn supervise() -> Result<(), Error> {
     Ok(())
 }
 
-/// Starts a keeper. Returns its socket, and a receiver that gets its exit code once all its descendants have ended.
-pub(crate) fn spawn(program: &Program) -> io::Result<(Arc<OwnedFd>, watch::Receiver<Option<u8>>)> {
+/// Starts a keeper that reads its orders from `input`, which is the other end of the link's socket.
+pub(super) async fn spawn(link: &Arc<Link>, input: OwnedFd, program: &Program) -> io::Result<()> {
     if let Some(refusal) = foreign::refusal() {
         return Err(io::Error::other(refusal.detail.as_str()));
     }
-    let (socket, input) = spawner::socket_pair()?;
-    program.send(socket.as_fd())?;
+    program.send(link.socket.as_fd())?;
     if let Some(inheritance) = INHERITANCE.get() {
-        Order::Inherit(*inheritance).send(socket.as_fd(), None)?;
+        Order::Inherit(*inheritance).send(link.socket.as_fd(), None)?;
     }
+
+    while let Err(error) = ask_for_keeper(link, &input) {
+        match error.kind() {
+            // The spawner's queue is full, or the spawner has died and will be replaced.
+            ErrorKind::WouldBlock | ErrorKind::BrokenPipe | ErrorKind::ConnectionReset => sleep(CHECK_EVERY).await,
+            _ => return Err(error),
+        }
+    }
+    drop(input);
+
+    link.started().await
+}
+
+fn ask_for_keeper(link: &Arc<Link>, input: &OwnedFd) -> io::Result<()> {
+    let start_ticks = boot_time_ms() / TICK_MS;
 
     // The lock keeps the keeper from being reaped before it is listed.
     let mut keepers = KEEPERS.lock();
-    let id = ensure_spawner(&mut SPAWNER.lock())?.spawn_keeper(socket.as_fd(), input)?;
-    let socket = Arc::new(socket);
-    let (exit, receiver) = watch::channel(None);
+    ensure_spawner(&mut SPAWNER.lock())?.ask_for_keeper(input.as_fd())?;
+    keepers.retain(|keeper| !keeper.link.has_failed_to_start());
     keepers.push(Entry {
-        id,
-        start_ticks: Process::read(id).map_or(0, |keeper| keeper.start_ticks),
-        socket: Arc::downgrade(&socket),
+        link: Arc::clone(link),
+        start_ticks,
         proof: None,
         status: None,
-        exit,
     });
-    Ok((socket, receiver))
+    Ok(())
+}
+
+/// Learns the ids of all keepers that have become children of this process, even if no task waits for their start.
+fn identify(keepers: &[Entry]) {
+    for keeper in keepers.iter().filter(|keeper| keeper.link.is_starting()) {
+        keeper.link.read_reports();
+    }
 }
 
 fn ensure_spawner(spawner: &mut Option<Spawner>) -> io::Result<&Spawner> {
@@ -135,12 +156,12 @@ fn ensure_spawner(spawner: &mut Option<Spawner>) -> io::Result<&Spawner> {
 }
 
 /// Makes the exit proof wait for a keeper's descendants.
-pub(crate) fn share_proof(socket: &Arc<OwnedFd>, file: &File) -> io::Result<()> {
+pub(super) fn share_proof(link: &Arc<Link>, file: &File) -> io::Result<()> {
     let mut keepers = KEEPERS.lock();
     let taken = BTreeSet::from_iter(keepers.iter().filter_map(|keeper| keeper.proof.as_ref()?.mark));
     let Some(keeper) = keepers
         .iter_mut()
-        .find(|keeper| keeper.runs_on(socket) && keeper.proof.is_none())
+        .find(|keeper| keeper.runs_on(link) && keeper.proof.is_none())
     else {
         return Ok(());
     };
@@ -151,25 +172,32 @@ pub(crate) fn share_proof(socket: &Arc<OwnedFd>, file: &File) -> io::Result<()> 
     // In a container, agent and keepers always die together, and the next agent relies on the proof.
     let marked = if *IS_CONTAINED { Ok(()) } else { share.set_mark(&taken) };
     Order::Hold { mark: share.mark }
-        .send(socket.as_fd(), Some(file.as_fd()))
+        .send(link.socket.as_fd(), Some(file.as_fd()))
         .and(marked)
 }
 
 /// Lets a keeper continue if a signal has stopped it.
-pub(crate) fn wake(socket: &Arc<OwnedFd>) {
-    if let Some(keeper) = KEEPERS.lock().iter().find(|keeper| keeper.runs_on(socket)) {
-        send_signal(keeper.id, libc::SIGCONT);
+pub(super) fn wake(link: &Arc<Link>) {
+    let keepers = KEEPERS.lock();
+    if let Some(id) = keepers
+        .iter()
+        .find(|keeper| keeper.runs_on(link))
+        .and_then(Entry::running_id)
+    {
+        send_signal(id, libc::SIGCONT);
     }
 }
 
+/// Returns a keeper's id, unless it has exited.
+pub(super) fn running_id(link: &Arc<Link>) -> Option<Pid> {
+    KEEPERS.lock().iter().find(|keeper| keeper.runs_on(link))?.running_id()
+}
+
 /// Lists the living descendants of a keeper, each parent before its children.
-pub(crate) fn processes_under(socket: &Arc<OwnedFd>) -> Vec<Pid> {
-    let keeper = KEEPERS
-        .lock()
-        .iter()
-        .find(|keeper| keeper.runs_on(socket))
-        .map(|keeper| keeper.id);
-    let Some(keeper) = keeper else { return Vec::new() };
+pub(super) fn processes_under(link: &Arc<Link>) -> Vec<Pid> {
+    let Some(keeper) = running_id(link) else {
+        return Vec::new();
+    };
     let tree = Tree::read_below(keeper);
     let living = tree
         .descendants(keeper)
@@ -179,15 +207,14 @@ pub(crate) fn processes_under(socket: &Arc<OwnedFd>) -> Vec<Pid> {
 }
 
 pub(super) fn send_to_all(order: Order) {
-    for socket in KEEPERS.lock().iter().filter_map(|keeper| keeper.socket.upgrade()) {
-        order.send(socket.as_fd(), None).ok();
+    for keeper in KEEPERS.lock().iter() {
+        // A keeper that has ended needs no order.
+        order.send(keeper.link.socket.as_fd(), None).ok();
     }
 }
 
 pub(super) fn running_keepers() -> Vec<Pid> {
-    let keepers = KEEPERS.lock();
-    let running = keepers.iter().filter(|keeper| keeper.status.is_none());
-    running.map(|keeper| keeper.id).collect()
+    KEEPERS.lock().iter().filter_map(Entry::running_id).collect()
 }
 
 async fn reap_children(mut exits: Signal) {
@@ -211,13 +238,13 @@ fn report_exits() -> bool {
     let mut keepers = KEEPERS.lock();
     reap(|id, status| {
         SPAWNER.lock().take_if(|spawner| spawner.id == id);
-        if let Some(keeper) = keepers
-            .iter_mut()
-            .find(|keeper| keeper.id == id && keeper.status.is_none())
-        {
+        identify(&keepers);
+        if let Some(keeper) = keepers.iter_mut().find(|keeper| keeper.running_id() == Some(id)) {
             keeper.status = Some(status);
         }
     });
+    keepers.retain(|keeper| !keeper.link.has_failed_to_start());
+
     let killed = keepers.iter().filter(|keeper| keeper.was_killed());
     let since = killed.map(|keeper| keeper.start_ticks).min();
     let has_orphans = since.is_some_and(|since| kill_orphans(&keepers, since));
@@ -227,7 +254,7 @@ fn report_exits() -> bool {
         if let Some(proof) = keeper.proof {
             proof.release();
         }
-        keeper.exit.send_replace(keeper.status.map(exit_code));
+        keeper.link.end(keeper.status.map_or(KILLED, exit_code));
     }
     !has_orphans
 }
@@ -237,12 +264,11 @@ fn kill_orphans(keepers: &[Entry], since_ticks: u64) -> bool {
     let (tree, Some(agent)) = (Tree::read(), Process::read(getpid())) else {
         return true;
     };
+    identify(keepers);
     let spawner = SPAWNER.lock().as_ref().map(|spawner| spawner.id);
     // A job of the script that has become the agent is older, or shares the agent's group.
     let orphans = Vec::from_iter(tree.children(agent.id).iter().filter(|child| {
-        let is_keeper = keepers
-            .iter()
-            .any(|keeper| keeper.id == child.id && keeper.status.is_none());
+        let is_keeper = keepers.iter().any(|keeper| keeper.running_id() == Some(child.id));
         let is_sentinel = child.command_line().contains("mesh\0sentinel\0--until-idle\0");
         let is_own = is_keeper || is_sentinel || Some(child.id) == spawner;
         !is_own && child.group != agent.group && child.start_ticks >= since_ticks
