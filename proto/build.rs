@@ -13,6 +13,7 @@ const FILES: &[&str] = &[
     "meshkit/v1/config.proto",
     "meshkit/v1/namespaces.proto",
     "meshkit/v1/shards.proto",
+    "meshkit/v1/keys.proto",
     "meshkit/v1/presence.proto",
     "meshkit/v1/serving.proto",
     "meshkit/v1/services.proto",
@@ -57,6 +58,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         ".meshkit.v1.JoinPeerRequest",
         ".meshkit.v1.JoinPeerResponse",
         ".meshkit.v1.ForwardingKey",
+        ".meshkit.v1.KeyAgent",
     ]);
     tonic_prost_build::configure()
         .out_dir(&out)

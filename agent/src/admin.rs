@@ -6,10 +6,11 @@ use std::sync::{
 };
 
 use agent_relay::{Body, Relay, Reporter, readiness, text};
+use agent_supervisor::PerKey;
 use http::{HeaderValue, Request, Response, StatusCode, header::CONTENT_TYPE};
 use hyper::body::Incoming;
 
-use crate::process::per_key::PerKey;
+use crate::keys;
 
 const OPEN_METRICS: &str = "application/openmetrics-text; version=1.0.0; charset=utf-8";
 
@@ -36,7 +37,7 @@ impl Admin {
         self.is_ready.store(is_ready, Ordering::Relaxed);
     }
 
-    pub fn respond(&self, request: &Request<Incoming>) -> Response<Body> {
+    pub async fn respond(&self, request: &Request<Incoming>) -> Response<Body> {
         match request.uri().path() {
             "/livez" => text(StatusCode::OK, "alive"),
             "/readyz" => readiness(self.is_ready.load(Ordering::Relaxed), self.relay.get().map(Arc::as_ref)),
@@ -48,7 +49,7 @@ impl Admin {
                 response
             }
             "/keys" => match self.keys.get() {
-                Some(keys) => text(StatusCode::OK, keys.describe().trim_end()),
+                Some(processes) => text(StatusCode::OK, &keys::table(processes).await),
                 None => text(
                     StatusCode::NOT_FOUND,
                     "only an agent with --per-key has awake keys, once it has joined",

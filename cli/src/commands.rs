@@ -15,6 +15,7 @@ mod debug;
 mod diff;
 mod export;
 mod history;
+mod keys;
 mod leader;
 mod login;
 mod logout;
@@ -127,6 +128,9 @@ pub enum Command {
     Agent(Box<agent::AgentOptions>),
     /// Route requests to the agents that own their keys
     Proxy(Box<agent::ProxyOptions>),
+    /// List, restart and stop the processes of single keys
+    #[command(subcommand)]
+    Keys(keys::Verb),
     /// Fetch, replace, restore and delete the data that follows its key
     #[command(subcommand, visible_alias = "database")]
     Databases(databases::Verb),
@@ -209,6 +213,7 @@ pub async fn run(app: &mut App<'_>, command: Command, tree: fn() -> clap::Comman
         Command::Login(args) => login::run(app, args).await,
         Command::Logout => logout::run(app).await,
         Command::Auth(verb) => auth::run(app, verb).await,
+        Command::Keys(verb) => keys::run(app, verb).await,
         Command::Databases(verb) => databases::run(app, verb).await,
         Command::Debug(verb) => debug::run(app, verb).await,
         Command::Support(verb) => support::run(app, verb).await,

@@ -6,7 +6,7 @@ use clap::Command;
 
 /// Each heading, with the names of its commands.
 pub const COMMAND_GROUPS: [(&str, &[&str]); 7] = [
-    ("Run a service", &["agent", "proxy", "databases", "sentinel"]),
+    ("Run a service", &["agent", "proxy", "keys", "databases", "sentinel"]),
     (
         "Inspect and troubleshoot",
         &[

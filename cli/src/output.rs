@@ -12,6 +12,7 @@ pub(crate) mod errors;
 mod findings;
 pub mod history;
 pub mod json;
+pub mod keys;
 pub mod levels;
 pub mod members;
 pub mod moves;

@@ -85,6 +85,35 @@ test("a crash leads from the first page to its cause, and stays in the key's tim
   await inspectLooks(page, "timeline");
 });
 
+test("a failed key shows its exit code and its last lines as text, and leads to its timeline", async ({ page }) => {
+  const failure = { age: "2s", reason: "it exited with code 3 before it was healthy", exitCode: 3 };
+  const failedKeys = [
+    { ...failure, key: "<b>initech</b>", keyHash: "00000000000000aa", lastLines: ["opening `data.db`", HOSTILE] },
+    { keyHash: "00000000000000bb", age: "9s", reason: "its folder cannot be fetched" },
+  ];
+  await mesh().createNamespace("sites", { service: "sites", shards: 1 });
+  await mesh().addReportingPeer("sites", "sites-1", async () => ({
+    telemetry: { awake_keys: 0, failed_keys: 2 },
+    failedKeys,
+  }));
+  await signIn(page, mesh(), "read");
+  await page.goto(mesh().url("/services/sites"));
+
+  const keys = section(page, "Failed keys");
+  await expect(cell(keys, "Key")).toHaveText(["<b>initech</b>", "00000000000000bb"]);
+  await expect(cell(keys, "Exit code")).toHaveText(["3", ""]);
+  await expect(cell(keys, "Last lines").first()).toHaveText(`opening \`data.db\` ${HOSTILE}`);
+  await expect(section(page, "Needs attention")).toContainText(`opening 'data.db' | ${HOSTILE}`);
+  await inspectLooks(page, "service-failed-keys");
+
+  await keys.getByRole("link", { name: "<b>initech</b>" }).click();
+  const timeline = section(page, "Timeline");
+  await expect(timeline).toContainText(/00000000000000aa is now unserved.*Exit code3.*key_failed/s);
+  await expect(cell(timeline, "Last lines")).toContainText(HOSTILE);
+  await inspectLooks(page, "timeline-failed-key");
+  await mesh().leave("sites-1");
+});
+
 test("a stopped service is no alarm, and its peer is not dead", async ({ page }) => {
   await startService("batch");
   await signIn(page, mesh(), "observe");

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use crate::v1::{ForwardingKey, JoinPeerRequest, JoinPeerResponse};
+use crate::v1::{ForwardingKey, JoinPeerRequest, JoinPeerResponse, KeyAgent};
 
 impl fmt::Debug for JoinPeerRequest {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -25,5 +25,14 @@ impl fmt::Debug for JoinPeerResponse {
 impl fmt::Debug for ForwardingKey {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("ForwardingKey").finish_non_exhaustive()
+    }
+}
+
+impl fmt::Debug for KeyAgent {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("KeyAgent")
+            .field("peer", &self.peer)
+            .field("endpoint", &self.endpoint)
+            .finish_non_exhaustive()
     }
 }

@@ -29,7 +29,7 @@ pub use self::{
     },
     key::check_key_rule,
     report::{Cause, Fault, Metrics, Reporter},
-    routing::{Followed, Namespace, NoKey, Preflight, REQUESTS_MAX, Relay, Role, Settings, readiness},
+    routing::{Followed, Namespace, NoKey, Preflight, REQUESTS_MAX, Relay, Role, Settings, control, readiness},
     rule::check_request_rule,
     signals::Signals,
     throttle::Throttle,

@@ -243,6 +243,8 @@ methods! {
     read get_history = GetHistory("ClusterService", "GetHistory"): GetHistoryRequest -> History;
     /// Deletes history and audit before a revision.
     record compact_history = CompactHistory("ClusterService", "CompactHistory"): CompactHistoryRequest -> Compaction;
+    /// Deletes the history that the caller has archived, once it is as old as `retention.history_archived`.
+    record compact_archived_history = CompactArchivedHistory("ClusterService", "CompactArchivedHistory"): CompactArchivedHistoryRequest -> Compaction;
     /// Returns the current feature level and the level that each node supports.
     read get_upgrade = GetUpgrade("ClusterService", "GetUpgrade"): GetUpgradeRequest -> Upgrade;
     /// Raises the feature level to one that every node supports.
@@ -340,6 +342,12 @@ methods! {
     read get_service = GetService("ServingService", "GetService"): GetServiceRequest -> Service;
     /// Returns a key's owners and outages during a period.
     read explain_key = ExplainKey("ServingService", "ExplainKey"): ExplainKeyRequest -> KeyTimeline;
+    /// Returns a namespace's agents, each with a permit to list its keys.
+    leader list_key_agents = ListKeyAgents("ServingService", "ListKeyAgents"): ListKeyAgentsRequest -> ListKeyAgentsResponse;
+    /// Audits the restart of a key's process, and returns the permit that the key's owner needs for it.
+    record restart_key = RestartKey("ServingService", "RestartKey"): RestartKeyRequest -> KeyAgent;
+    /// Audits the stop of a key's process, and returns the permit that the key's owner needs for it.
+    record stop_key = StopKey("ServingService", "StopKey"): StopKeyRequest -> KeyAgent;
     /// Lists plans, newest first, without their moves.
     read list_rebalance_plans = ListRebalancePlans("RebalanceService", "ListRebalancePlans"): ListRebalancePlansRequest -> ListRebalancePlansResponse;
     /// Returns a plan with its moves.

@@ -77,6 +77,7 @@ macro_rules! pages {
             "services/databases"
             "services/fencing"
             "services/gateways"
+            "services/isolation"
             "services/keys"
             "services/monitoring"
             "services/moves"
@@ -86,6 +87,7 @@ macro_rules! pages {
             "services/recipes"
             "services/routing"
             "services/rust"
+            "services/tenants"
             "start"
         )
     };

@@ -169,6 +169,8 @@ fn describe_events(events: &[Event]) -> String {
         Event::UnsavedReported { namespace, detail, .. } => {
             Some(format!("unsaved changes in {namespace} are lost: {detail}"))
         }
+        Event::KeyRestartOrdered { key_hash } => Some(format!("restart of the key with the hash {key_hash:016x}")),
+        Event::KeyStopOrdered { key_hash } => Some(format!("stop of the key with the hash {key_hash:016x}")),
         other => topology::describe(other),
     });
     let mut shown: Vec<String> = lines.by_ref().take(SHOWN_MAX).collect();

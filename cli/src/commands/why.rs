@@ -5,6 +5,7 @@ use std::time::Duration;
 use api_client::shards::key_hash;
 use jiff::tz::TimeZone;
 use proto::v1::ExplainKeyRequest;
+use statemachine_rules::range::{format_hash, parse_hash};
 
 use crate::{
     app::App,
@@ -24,6 +25,9 @@ pub struct Args {
     /// The key, as text. Only its hash is sent
     #[arg(value_name = "KEY", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     text: String,
+    /// Take KEY as the 16 hex digits of a key's hash, as `mesh keys list` shows a secret key
+    #[arg(long)]
+    hash: bool,
     /// The end of the period: 03:12 in local time, 03:12Z, "yesterday 11pm", 2026-01-31T03:12:00Z, or "20m ago" [default: now]
     #[arg(long, value_name = "TIME", allow_hyphen_values = true)]
     at: Option<String>,
@@ -41,10 +45,23 @@ pub async fn run(app: &mut App<'_>, args: Args) -> Result<(), Failure> {
             Failure::usage(format!("cannot read --at: `{text}` is not a time"), hint)
         })
     });
+    let hash = match (parse_hash(&args.text), args.hash) {
+        (Some(hash), true) => hash,
+        (None, true) => {
+            let hint = "give the hash as `mesh keys list -o wide` shows it, or leave --hash out";
+            return Err(Failure::usage("cannot use --hash: KEY is not 16 hex digits", hint));
+        }
+        (Some(_), false) => {
+            app.print_note("KEY is taken as the key itself: if it is a key's hash, add --hash")?;
+            key_hash(args.text.as_bytes())
+        }
+        (None, false) => key_hash(args.text.as_bytes()),
+    };
+
     let request = ExplainKeyRequest {
         namespace: args.namespace,
         key: String::new(),
-        key_hash: format!("{:016x}", key_hash(args.text.as_bytes())),
+        key_hash: format_hash(hash),
         at: at.transpose()?.map(|at| prost_types::Timestamp {
             seconds: at.as_second(),
             nanos: at.subsec_nanosecond(),

@@ -10,7 +10,7 @@ use proto::v1::{
 };
 
 use super::{
-    DisplayOptions, enum_label, format_count,
+    DisplayOptions, enum_label, format_count, keys,
     serving::colour,
     shards, style,
     table::{self, Text},
@@ -63,6 +63,7 @@ fn summary(key: &str, timeline: &KeyTimeline, display: DisplayOptions) -> Vec<(&
         Some(serving) => Text::from(format!("{} {when}: {}", label(serving), serving.detail)).styled(colour(serving)),
     };
     let mut lines = vec![("state", state)];
+    lines.extend(timeline.failure.iter().flat_map(keys::failure_lines));
     let last = timeline.outages.last();
     let longest = timeline.outages.iter().max_by_key(|outage| length_ms(outage, display));
     let describe = |outage: &Outage| {

@@ -51,6 +51,7 @@ fn orders() -> Service {
         namespaces: vec!["orders".into()],
         shards: 16,
         awake_keys: 12,
+        failed_keys: Vec::new(),
         peers: Some(Peers {
             alive: 3,
             dead: 1,

@@ -60,6 +60,7 @@ fn timeline() -> KeyTimeline {
             },
         ],
         unknown: vec!["The history before 2026-09-21T13:12:20Z is compacted.".into()],
+        failure: None,
     }
 }
 

@@ -11,6 +11,8 @@ type OptionalKey =
   | "waitingSince"
   | "deadline"
   | "timeLeft"
+  | "age"
+  | "exitCode"
   | "lagEntries"
   | "lastContactMs"
   | "outage";

@@ -9,6 +9,7 @@ import { href } from "../state/router";
 import { isOutdated, SummaryContext, useIsKnown } from "../state/summary";
 import { Figure, Legend, type Part } from "../ui/figure";
 import { count, number, percent, sentence } from "../ui/format";
+import { ageOf, KeyName, outputOf } from "../ui/key-failure";
 import { Facts, Loaded, Notice, Page, Section } from "../ui/layout";
 import { Cause } from "../ui/serving";
 import { ListTable, LongTable, Table } from "../ui/table";
@@ -163,6 +164,7 @@ function Present({ service }: { service: Service }) {
       </div>
       <Attention found={service.findings.map((finding) => ({ ...findingOf(finding), service: "", link: undefined }))} />
       <FailedRequests service={service} />
+      {service.failedKeys?.length > 0 && <FailedKeys service={service} />}
       {service.outages.length > 0 && <Outages service={service} />}
       {service.moving > 0 && <Moves service={service} />}
       <Section title="Details">
@@ -193,6 +195,34 @@ function FailedRequests({ service }: { service: Service }) {
   return (
     <Section title="Failed requests">
       <Facts of={Object.fromEntries(shares.map(([name, share]) => [name, percent(share)]))} />
+    </Section>
+  );
+}
+
+function FailedKeys({ service: { failedKeys, namespaces } }: { service: Service }) {
+  // A failure names no namespace.
+  const [namespace] = namespaces.length === 1 ? namespaces : [];
+  return (
+    <Section title="Failed keys">
+      <Table
+        rows={failedKeys}
+        rowKey={({ peer, keyHash }) => `${peer}/${keyHash}`}
+        columns={{
+          Key: (failure) =>
+            namespace ? (
+              <a href={href(["why", namespace], { hash: failure.keyHash })}>
+                <KeyName of={failure} />
+              </a>
+            ) : (
+              <KeyName of={failure} />
+            ),
+          Peer: ({ peer }) => <RecordLink kind="peer" id={peer} />,
+          Failed: ageOf,
+          Reason: ({ reason }) => <bdi>{sentence(reason)}</bdi>,
+          "Exit code": ({ exitCode }) => exitCode,
+          "Last lines": outputOf,
+        }}
+      />
     </Section>
   );
 }

@@ -9,7 +9,8 @@ import { useParam } from "../state/router";
 import { isAway, SummaryContext, useIsKnown } from "../state/summary";
 import { FilterField, SelectField, TimeFilter } from "../ui/fields";
 import { duration, sentence, words } from "../ui/format";
-import { Loaded, Notice, Page, Section } from "../ui/layout";
+import { ageOf, KeyName, outputOf } from "../ui/key-failure";
+import { Facts, Loaded, Notice, Page, Section } from "../ui/layout";
 import { Cause, ServingBadge } from "../ui/serving";
 import { Clock, Message, RecordLink, reasonOf, Time, toneOf } from "../ui/text";
 
@@ -80,6 +81,7 @@ function Result({ read, endsNow }: { read: (reader: Reader) => Promise<Timeline>
           }
         >
           <Strip timeline={timeline} />
+          {timeline.failure && <Failure of={timeline.failure} />}
           {isAway(status) && (
             <Notice tone="warn">This node may be out of date, so the newest outages may be missing.</Notice>
           )}
@@ -93,6 +95,19 @@ function Result({ read, endsNow }: { read: (reader: Reader) => Promise<Timeline>
         </Section>
       )}
     </Loaded>
+  );
+}
+
+function Failure({ of: failure }: { of: Schema<"KeyFailure"> }) {
+  return (
+    <Facts
+      of={{
+        Key: <KeyName of={failure} />,
+        "Its process failed": ageOf(failure),
+        "Exit code": failure.exitCode,
+        "Last lines": outputOf(failure),
+      }}
+    />
   );
 }
 

@@ -204,6 +204,8 @@ fn wide_integers_fit_json_numbers() {
             "keyless",
             "the requests of one process: 285 years at a million a second",
         ),
+        ("total_requests", "the requests of one process"),
+        ("memory_bytes", "the memory of one machine"),
         ("loads", "capped when they are shown"),
         ("loads_milli", "capped when they are shown"),
         ("share", "capped when it is shown"),

@@ -21,6 +21,8 @@ pub const RANGE_LOADS_INTERVAL_MS: u64 = 5_000;
 pub const FAILURES_MAX: usize = 16;
 /// Maximum length of a failing shard's error in a heartbeat, in characters.
 pub const FAILURE_CHARS_MAX: usize = 200;
+/// Maximum number of failed keys that one heartbeat names.
+pub const KEY_FAILURES_MAX: usize = 8;
 /// Maximum number of ranges in one report of unsaved changes.
 pub const UNSAVED_RANGES_MAX: usize = 256;
 /// The capacity that the SDKs report for a peer that records costs and states no capacity. The leader scales it by weight.

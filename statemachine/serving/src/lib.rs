@@ -36,7 +36,7 @@ pub use statemachine::record::Cause;
 pub use self::{
     facts::Facts,
     judge::{Coverage, Group, Judge, Survey},
-    key_processes::KeyProcesses,
+    key_processes::{FailedKey, KeyProcesses},
     observer::Observer,
     outage::{LONG_MS, Outage, State, grace_ms},
     pass::{Input, Interruption, Live, PASS_AGE_MAX_MS, Watch},

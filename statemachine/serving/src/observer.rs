@@ -255,7 +255,8 @@ impl Observer {
             if (is_alive || peer.health == Health::Suspect) && is_fresh(input, heartbeat) {
                 reader.read(peer, heartbeat, &mut heard.entries);
                 read_failed_starts(input, peer, heartbeat, &mut heard.failed_starts);
-                key_processes::read(peer, heartbeat, &mut self.live.key_processes);
+                let heard_ms = input.wall_ms_of(heartbeat.last_ms);
+                key_processes::read(peer, heartbeat, heard_ms, &mut self.live.key_processes);
             }
             if is_alive && lacks(input, heartbeat, expected_revision) {
                 let resumed_ms = input.wall_ms_of(period.resumed.mesh_time_ms);

@@ -247,6 +247,16 @@ pub enum Event {
         /// The reason, in the peer's words.
         detail: String,
     },
+    /// The requester may restart the process of a key in the unit's namespace.
+    KeyRestartOrdered {
+        /// The key's hash.
+        key_hash: u64,
+    },
+    /// The requester may stop the process of a key in the unit's namespace.
+    KeyStopOrdered {
+        /// The key's hash.
+        key_hash: u64,
+    },
 }
 
 /// A request that was refused before it became a command.

@@ -43,8 +43,8 @@ pub use heartbeat::{HeartbeatState, Reports};
 pub use leases::{Lease, Leases, Pause};
 pub use ranges::{RANGE_LOADS_MAX, RANGE_OCTILES_MAX, RangeLoad, RangeReport};
 pub use report::{
-    Condition, FAILURE_CHARS_MAX, FAILURES_MAX, HOTTEST_MAX, HotShard, Obstacle, ObstacleKind, Report, RequestCounts,
-    ShardCall, ShardFailure, TELEMETRY_MAX, TELEMETRY_NAME_BYTES_MAX,
+    Condition, FAILURE_CHARS_MAX, FAILURES_MAX, HOTTEST_MAX, HotShard, KEY_FAILURES_MAX, KeyFailure, Obstacle,
+    ObstacleKind, Report, RequestCounts, ShardCall, ShardFailure, TELEMETRY_MAX, TELEMETRY_NAME_BYTES_MAX,
 };
 pub use silence::EarlierSilences;
 use statemachine_rules::is_planted;

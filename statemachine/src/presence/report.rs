@@ -1,8 +1,8 @@
 //! The data that a peer sends with a heartbeat.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, sync::Arc};
 
-pub use statemachine_rules::{FAILURE_CHARS_MAX, FAILURES_MAX, HOTTEST_MAX};
+pub use statemachine_rules::{FAILURE_CHARS_MAX, FAILURES_MAX, HOTTEST_MAX, KEY_FAILURES_MAX};
 
 use super::ranges::RangeLoad;
 use crate::{ClusterId, NamespaceId, PeerId, Revision, record::ShardId};
@@ -66,6 +66,23 @@ pub struct ShardFailure {
     pub call: ShardCall,
     /// The peer's message; at most [`FAILURE_CHARS_MAX`] characters.
     pub error: String,
+}
+
+/// The last failure of a key's own process. Each text has at most [`FAILURE_CHARS_MAX`] characters.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct KeyFailure {
+    /// The key as text; empty for a secret key.
+    pub key: String,
+    /// The key's hash.
+    pub hash: u64,
+    /// The time from the failure to the heartbeat.
+    pub age_ms: u64,
+    /// The failure in the peer's words.
+    pub reason: String,
+    /// None if no process has exited.
+    pub exit_code: Option<u32>,
+    /// The last lines that the process printed, oldest first.
+    pub last_lines: Vec<String>,
 }
 
 /// Requests, by the way in which they ended. A heartbeat has those of one process since its start.
@@ -190,4 +207,6 @@ pub struct Report {
     pub obstacles: Vec<Obstacle>,
     /// The reason why its router cannot follow the mesh; empty if it can.
     pub stuck_map: String,
+    /// At most [`KEY_FAILURES_MAX`] keys whose own process has failed lately.
+    pub failed_keys: Vec<Arc<KeyFailure>>,
 }

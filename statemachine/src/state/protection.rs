@@ -54,6 +54,12 @@ pub const UNPROTECTED: &[(&str, &str)] = &[
     ("approvals.approve", "is the agreement itself"),
     ("approvals.reject", "changes nothing else"),
     ("credentials.revoke", "only takes access away, and cannot wait"),
+    ("keys.restart", "lets the key's process save, and moves nothing"),
+    ("keys.stop", "is undone by the key's next request"),
+    (
+        "history.compact_archived",
+        "deletes only the history that `retention.history_archived` releases",
+    ),
     ("leader.transfer", "changes who leads, and is taken back by itself"),
     (
         "namespaces.bind_store",
@@ -109,6 +115,7 @@ const PROTECTED_SETTINGS: &[(&str, Direction, &str)] = &[
     // The leader compacts older history without approval.
     ("retention.history", Direction::Shorter, "history.compact"),
     ("retention.history_revisions", Direction::Shorter, "history.compact"),
+    ("retention.history_archived", Direction::Shorter, "history.compact"),
     // A peer that is declared dead loses its shards, as by a forced drain.
     ("presence.lease", Direction::Less, "peers.drain_forced"),
     ("join.lease", Direction::Less, "peers.drain_forced"),

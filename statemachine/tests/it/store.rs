@@ -1,7 +1,8 @@
 //! The store that a namespace is bound to. `regions/lineage.rs` takes it through failovers and restores.
 
 use statemachine::{
-    BindStore, Command, FinalizeUpgrade, ForgetStore,
+    BindStore, Command, CompactArchivedHistory, CompactHistory, FinalizeUpgrade, ForgetStore, RestartKey, Revision,
+    StopKey,
     codec::{self, Format},
     preview,
     record::{Approvers, Health, Namespace},
@@ -121,7 +122,24 @@ fn commands_and_records_of_level_7_have_stable_encodings() {
     let mut world = World::at_level(7);
     run(&mut world, create_with_lease(60_000));
 
-    let commands: [Command; 2] = [bind("first").into(), forget().into()];
+    let (namespace, key_hash) = (orders(), 255);
+    let restart = RestartKey {
+        namespace: namespace.clone(),
+        key_hash,
+    };
+    let stop = StopKey { namespace, key_hash };
+    let compaction = CompactHistory {
+        mesh: "m1".parse().unwrap(),
+        to: Revision(2),
+        to_mesh_time_ms: 1_000,
+    };
+    let commands: [Command; 5] = [
+        bind("first").into(),
+        forget().into(),
+        restart.into(),
+        stop.into(),
+        CompactArchivedHistory { compaction }.into(),
+    ];
     let lines = commands.map(|command| {
         let entry = codec::encode(Format::Entry, &command);
         let recorded = world.run(command).unwrap();

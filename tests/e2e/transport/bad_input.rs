@@ -403,6 +403,8 @@ fn invalid_tokens_are_refused(mesh: &Mesh) {
             };
             let fields = if method.input.get_field_by_name("shard").is_some() {
                 json!({ "namespace": id, "shard": 0 })
+            } else if method.http.template.text.contains("{namespace}") {
+                json!({ "namespace": id })
             } else if method.name == "GetService" {
                 json!({ "name": id })
             } else if method.name == "JoinPeer" {

@@ -106,6 +106,15 @@ impl Client {
         }
     }
 
+    /// Returns a client for an operator's requests to agents, which may be far away. The caller limits their time.
+    pub(crate) fn for_operator(tls: &TlsOptions) -> api_client::Result<Self> {
+        Ok(Self {
+            tls: tls.client()?,
+            is_for_peers: true,
+            ..Self::own()
+        })
+    }
+
     fn plain() -> Self {
         Self {
             tls: None,

@@ -18,7 +18,8 @@ use std::{
 
 use api_client::{
     Error, Result, Route,
-    peer::{Lease, RequestEnd, Serving},
+    peer::{Lease, RequestEnd, Serving, ShardKey},
+    shards::key_hash,
 };
 use http::{Response, StatusCode, request::Parts};
 use parking_lot::Mutex;
@@ -42,7 +43,7 @@ use crate::{
         replay::Upload,
         reply::Body,
     },
-    key::{KeySource, without_key},
+    key::Secrecy,
     throttle::Throttle,
 };
 
@@ -155,7 +156,7 @@ impl Reporter {
         head: &mut Parts,
         upload: &'a Upload,
         origin: Option<&Origin>,
-        keys: &[KeySource],
+        secrecy: Secrecy<'_>,
     ) -> OpenRecord<'a> {
         let mut record = Record::new(Instant::now());
         record.id = head
@@ -171,13 +172,10 @@ impl Reporter {
             }
             record.texts = Some(Box::new(Texts {
                 method: format!("{:.32}", head.method.as_str()),
-                path: without_key(keys, head.uri.path())
-                    .flat_map(str::chars)
-                    .take(PATH_CHARS_MAX)
-                    .collect(),
+                path: logged_path(head, secrecy, None),
                 client: origin.map(|origin| origin.address.clone()),
                 is_from_peer: false,
-                key: Vec::new(),
+                key: None,
             }));
         } else if self.hot_keys.is_some() {
             record.texts = Some(Box::default());
@@ -187,6 +185,18 @@ impl Reporter {
             upload,
             record,
             is_open: true,
+        }
+    }
+
+    /// Adds a request's key to its record. Of a secret key, the record gets only the hash.
+    pub(crate) fn note_key(&self, record: &mut Record, head: &Parts, secrecy: Secrecy<'_>, key: &[u8]) {
+        record.hash = Some(key_hash(key));
+        let Some(texts) = &mut record.texts else { return };
+
+        if !secrecy.is_secret(key) {
+            texts.key = Some(key.to_vec());
+        } else if self.access_log.is_some() {
+            texts.path = logged_path(head, secrecy, Some(key));
         }
     }
 
@@ -206,7 +216,8 @@ impl Reporter {
         if let (Some(keys), Some(hash), Some(texts)) = (&self.hot_keys, record.hash, &record.texts)
             && record.disposition != Disposition::Redirected
         {
-            keys.lock().add(record.began + record.waited, hash, &texts.key);
+            keys.lock()
+                .add(record.began + record.waited, hash, texts.key.as_deref());
         }
     }
 
@@ -227,7 +238,10 @@ impl Reporter {
             self.warn(&self.abandoned[record.stage as usize], "request abandoned", record);
         }
 
-        if let Some(end) = record.end_without_service() {
+        if let Some(((shard, hash), serving)) = record.failed_key().zip(self.serving()) {
+            let namespace = self.namespace.as_str().into();
+            serving.count_key_failure(&ShardKey { namespace, shard }, hash, record.began);
+        } else if let Some(end) = record.end_without_service() {
             self.count_for_mesh(end);
         }
         if let (Some(log), Some(texts)) = (&self.access_log, &record.texts) {
@@ -259,6 +273,11 @@ impl Reporter {
             "{event}"
         );
     }
+}
+
+fn logged_path(head: &Parts, secrecy: Secrecy<'_>, key: Option<&[u8]>) -> String {
+    let parts = secrecy.without_keys(head.uri.path(), key);
+    parts.flat_map(str::chars).take(PATH_CHARS_MAX).collect()
 }
 
 /// The record of a request that has no response yet. If it is dropped, the client has left.

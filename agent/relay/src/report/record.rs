@@ -133,6 +133,8 @@ pub(crate) struct Record {
     pub hash: Option<u64>,
     /// True if it is refused, because it has no key that can be read.
     pub lacks_key: bool,
+    /// True if it is refused, because its key has no process of its own.
+    pub lacks_process: bool,
     pub shard: Option<u32>,
     /// The other peer of its last attempt.
     pub route: Option<Route>,
@@ -158,7 +160,8 @@ pub(crate) struct Texts {
     pub path: String,
     pub client: Option<HeaderValue>,
     pub is_from_peer: bool,
-    pub key: Vec<u8>,
+    /// `None` if the key is secret.
+    pub key: Option<Vec<u8>>,
 }
 
 impl Record {
@@ -168,6 +171,7 @@ impl Record {
             id: None,
             hash: None,
             lacks_key: false,
+            lacks_process: false,
             shard: None,
             route: None,
             stage: Stage::Hold,
@@ -204,6 +208,13 @@ impl Record {
             _ if self.disposition == Disposition::Refused || self.route.is_some() => Some(RequestEnd::Undelivered),
             _ => None,
         }
+    }
+
+    /// Returns the shard and the hash of a key whose own process has failed, or has not started in time.
+    /// Its request has reached the key's owner.
+    pub(super) fn failed_key(&self) -> Option<(u32, u64)> {
+        let is_failure = self.lacks_process && self.own_failure()? != Cause::Overloaded;
+        self.shard.zip(self.hash).filter(|_| is_failure)
     }
 
     /// Notes the status in the headers or trailers of a gRPC response.

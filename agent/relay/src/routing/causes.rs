@@ -93,6 +93,10 @@ impl Relay {
                 (Disposition::Invalid, StatusCode::BAD_REQUEST),
                 Cause::Client.with(why.clone()),
             ),
+            Failure::ReservedPath => (
+                (Disposition::Invalid, StatusCode::FORBIDDEN),
+                Cause::Client.with("the path is reserved for the agent's hooks"),
+            ),
             Failure::NotOwner(fault) => (
                 (Disposition::Redirected, StatusCode::MISDIRECTED_REQUEST),
                 fault.clone(),
@@ -120,6 +124,7 @@ impl Relay {
                 )
             }
         };
+        record.lacks_process = matches!(failure, Failure::NoProcess(..));
         let mut response = match failure {
             Failure::NotOwner(_) => hop::refusal(Some(&fault.detail)),
             Failure::Reset(reason) => reply::reset(reason, &fault.detail),

@@ -330,12 +330,24 @@ fn set_host(head: &mut Parts, host: HeaderValue) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Sends a request that every peer refuses, because no namespace has that name.
-async fn ask(client: Arc<Client>, endpoint: String, version: Version) -> ProbeResult {
-    let (began, (mut head, body)) = (Instant::now(), Request::new(Attempt::default()).into_parts());
+/// Returns a request that no peer gives to its service, because no namespace has that name.
+pub(super) fn probe_request(version: Version) -> Request<Attempt> {
+    let (mut head, body) = Request::new(Attempt::default()).into_parts();
     (head.method, head.version) = (Method::OPTIONS, version);
     head.headers.insert(headers::HOP, ONE);
     head.headers.insert(headers::NAMESPACE, HeaderValue::from_static("?"));
+    Request::from_parts(head, body)
+}
+
+/// Probes an endpoint once. Returns the reason why no request may go there.
+pub(super) async fn probe_once(client: &Arc<Client>, endpoint: &str) -> Option<String> {
+    let result = ask(Arc::clone(client), endpoint.to_owned(), Version::HTTP_11).await;
+    result.into_failure(endpoint)
+}
+
+async fn ask(client: Arc<Client>, endpoint: String, version: Version) -> ProbeResult {
+    let began = Instant::now();
+    let (head, body) = probe_request(version).into_parts();
     match timeout(PROBE_TIMEOUT, client.send(&endpoint, head, body)).await {
         Ok(Ok(response)) => {
             let result = ProbeResult::of_response(&endpoint, &response, client.contact_with(&endpoint));

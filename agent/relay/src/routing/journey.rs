@@ -13,9 +13,9 @@
 
 use std::pin::pin;
 
-use api_client::{Route, shards::key_hash};
+use api_client::Route;
 use futures::future::BoxFuture;
-use http::request::Parts;
+use http::{StatusCode, request::Parts};
 use tokio::{sync::SemaphorePermit, time::Instant};
 
 use super::{
@@ -29,11 +29,12 @@ use super::{
 };
 use crate::{
     backend::{self, Backend, Guard, OwnedKey},
-    custody::{Refusal, SLOW},
+    custody::{Label, Refusal, SLOW},
     http::{
         headers::{self, Origin},
         replay::Upload,
     },
+    key::prefix::may_be_below,
     report::{Cause, Fault, Record, Stage},
 };
 
@@ -112,14 +113,23 @@ impl Relay {
             texts.is_from_peer = is_from_peer;
         }
 
+        // A peer's request is checked too, because a proxy does not know the path of the hooks.
+        if let Some(refused) = &self.settings.refused_path
+            && may_be_below(refused, call.head.uri.path(), &call.head.headers)
+        {
+            return Err(Failure::ReservedPath);
+        }
+
         let key = self.routing_key(rules, &mut call).await;
         record.lacks_key = key.is_err();
         let key = key?;
         let minted_by = matches!(key, RoutingKey::Minted(_)).then_some(rules);
         let key = key.as_bytes();
-        record.hash = key.map(key_hash);
-        if let Some((texts, key)) = record.texts.as_mut().zip(key) {
-            texts.key = key.to_vec();
+
+        let secrecy = rules.secrecy(self.settings.no_key);
+        call.label = Label::of(&call.head, secrecy, key);
+        if let Some(key) = key {
+            self.reporter.note_key(record, &call.head, secrecy, key);
         }
 
         let mut journey = Journey {
@@ -226,7 +236,7 @@ impl<'a, S: Serve> Journey<'a, S> {
         self.record.fault = Some(why.clone());
 
         let waited = Box::pin(self.relay.turn_after(self.record.began, process)).await;
-        let (waiter, turn) = waited.ok_or(Failure::Refused(why))?;
+        let (waiter, turn) = waited.ok_or(Failure::NoProcess(StatusCode::SERVICE_UNAVAILABLE, why))?;
         self.waiter = Some(waiter);
         self.turn = Some(turn);
         Ok(())
@@ -365,7 +375,9 @@ impl<'a, S: Serve> Journey<'a, S> {
         };
 
         match outcome {
-            Ok(_) | Err(Failure::Invalid(_) | Failure::Probe | Failure::TimedOut) => Some(outcome),
+            Ok(_) | Err(Failure::Invalid(_) | Failure::ReservedPath | Failure::Probe | Failure::TimedOut) => {
+                Some(outcome)
+            }
             Err(
                 Failure::NotOwner(_)
                 | Failure::Overloaded

@@ -4,6 +4,7 @@
 
 mod call;
 mod causes;
+pub mod control;
 pub(crate) mod exchange;
 mod forward;
 mod held;
@@ -86,6 +87,8 @@ pub struct Relay {
     owner: Option<Arc<Owner>>,
     /// Present in an agent.
     backends: Option<Arc<dyn Backends>>,
+    /// Present in an agent that runs a process for each key.
+    control: Option<Arc<control::Controller>>,
     peers: Arc<Peers>,
     turns: Semaphore,
     reporter: Arc<Reporter>,
@@ -110,6 +113,7 @@ impl Relay {
             settings,
             owner: None,
             backends: None,
+            control: None,
             peers: Peers::new(agents, &namespace.name, Arc::clone(&followed.proofs)),
             followed,
             turns: Semaphore::new(held::TURNS),
@@ -210,8 +214,10 @@ impl Relay {
         let (version, is_grpc) = (request.version(), headers::is_grpc(request.headers()));
         let (mut head, body) = request.into_parts();
         let upload = Upload::new(body, is_grpc, version < Version::HTTP_2);
+        let control = control::ControlRequest::of(&head);
         let rules = self.rules();
-        let mut open = self.reporter.begin(&mut head, &upload, origin.as_ref(), &rules.keys);
+        let secrecy = rules.secrecy(self.settings.no_key);
+        let mut open = self.reporter.begin(&mut head, &upload, origin.as_ref(), secrecy);
         let mut outcome = self
             .route(&rules, head, upload.clone(), origin, &mut open.record, local)
             .await;
@@ -222,7 +228,10 @@ impl Relay {
         }
         if matches!(outcome, Err(Failure::Probe)) {
             open.discard();
-            return hop::refusal(None);
+            return match control {
+                Some(request) => Box::pin(self.obey(*request)).await,
+                None => hop::refusal(None),
+            };
         }
         if version < Version::HTTP_2 && matches!(outcome, Err(Failure::NotOwner(_))) {
             // With an unread body, each attempt of the sender would need a new connection.

@@ -2,6 +2,8 @@
 //!
 //! All agents and proxies of a namespace get one key from the mesh. A proof is the HMAC of its receiver's id, so a process
 //! that gets a request by mistake learns nothing that another peer would accept.
+//!
+//! With that key comes a public one, which verifies the permits that the mesh signs for operators.
 
 use std::{collections::BTreeMap, fmt::Write as _};
 
@@ -18,6 +20,8 @@ pub(super) struct Proofs(Mutex<Option<Signer>>);
 
 struct Signer {
     key: hmac::Key,
+    /// Empty if the nodes are of release 0.5.0.
+    permit_key: Vec<u8>,
     /// The proofs by receiver, so that no request computes one.
     kept: BTreeMap<String, HeaderValue>,
 }
@@ -47,19 +51,30 @@ impl Proofs {
         let request = GetForwardingKeyRequest { id: namespace.into() };
         let response = client.get_forwarding_key(request).await;
         let context = format!("; forwarding requests needs the key of {namespace}");
-        self.set_key(&response.map_err(|error| error.with_detail(&context))?.message.key);
+        let keys = response.map_err(|error| error.with_detail(&context))?.message;
+        self.set_keys(&keys.key, keys.permit_key);
         Ok(())
     }
 
-    fn set_key(&self, key: &[u8]) {
+    fn set_keys(&self, key: &[u8], permit_key: Vec<u8>) {
         *self.0.lock() = Some(Signer {
             key: hmac::Key::new(hmac::HMAC_SHA256, key),
+            permit_key,
             kept: BTreeMap::new(),
         });
     }
 
     pub fn has_key(&self) -> bool {
         self.0.lock().is_some()
+    }
+
+    /// Returns the public key of the mesh's permits; empty without one.
+    pub fn permit_key(&self) -> Vec<u8> {
+        let signer = self.0.lock();
+        signer
+            .as_ref()
+            .map(|signer| signer.permit_key.clone())
+            .unwrap_or_default()
     }
 
     /// Returns the proof for a request to a peer; `None` without a key.
@@ -87,7 +102,7 @@ mod tests {
         assert!(!proofs.accepts("a", Some(&HeaderValue::from_static(""))));
 
         // Test case 2 of RFC 4231.
-        proofs.set_key(b"Jefe");
+        proofs.set_keys(b"Jefe", Vec::new());
         let receiver = "what do ya want for nothing?";
         let proof = proofs.proof_for(receiver).unwrap();
         assert_eq!(

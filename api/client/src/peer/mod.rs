@@ -146,6 +146,9 @@ pub struct Report {
     /// Other figures: at most 32, with names of at most 64 bytes. The rebalancer reads `latency_p99_us`,
     /// `errors_permille` and `backlog`.
     pub telemetry: BTreeMap<String, u64>,
+    /// For a peer that runs a process for each key, and reports the figures `awake_keys` and `failed_keys`: the keys
+    /// whose process has failed lately, newest first. A heartbeat has the first 8, as far as they fit into 16 KiB.
+    pub failed_keys: Vec<proto::v1::KeyFailure>,
 }
 
 /// A data-plane peer that takes part in the mesh.

@@ -306,6 +306,7 @@ impl PeerTask {
             capacity,
             load,
             telemetry,
+            failed_keys,
         } = (self.peer.report)();
         let condition = self.core.condition().unwrap_or(match condition {
             Condition::Ready => presence::Condition::Ready,
@@ -322,6 +323,7 @@ impl PeerTask {
             capacity,
             load,
             telemetry: telemetry.into_iter().collect(),
+            failed_keys: super::wire::bound_failed_keys(failed_keys),
             seen_revision,
             seen_epoch: self.core.seen_epoch(),
             lease_epoch: self.core.lease_epoch(),

@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use futures::{FutureExt as _, future::BoxFuture};
-use proto::v1::{AcknowledgeMoveRequest, HeartbeatRequest, HeartbeatResponse, WatchShardsRequest};
+use prost::Message as _;
+use proto::v1::{AcknowledgeMoveRequest, HeartbeatRequest, HeartbeatResponse, KeyFailure, WatchShardsRequest};
+use statemachine_rules::KEY_FAILURES_MAX;
 use tokio::{sync::mpsc, time::Instant};
 
 use crate::{
@@ -19,6 +21,8 @@ const HEARTBEAT_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 /// The longest timeout per node after slow heartbeats, in a small mesh and in a large one.
 const SLOW_ATTEMPT_MAX: Duration = Duration::from_secs(4);
 const CROWDED_ATTEMPT_MAX: Duration = Duration::from_secs(10);
+/// The room for failed keys in a heartbeat.
+const FAILED_KEYS_BYTES_MAX: usize = 16 << 10;
 /// The cap on a lease or heartbeat interval from the mesh: one day.
 pub(super) const PERIOD_MAX: Duration = Duration::from_secs(86_400);
 
@@ -84,6 +88,10 @@ impl Wire for ClientWire {
             (request.reachable_clusters, request.unreachable_clusters) = client.reachability();
             let companions = client.companions();
             request.stuck_map = companions.stuck_map().unwrap_or_default();
+            // A node with a small `limits.body_bytes_max` may have refused the last heartbeat because of them.
+            if !client.pulse().was_answered {
+                request.failed_keys.clear();
+            }
 
             let sent = Instant::now();
             client.pulse().begin(sent);
@@ -119,6 +127,16 @@ impl Wire for ClientWire {
         };
         follow(self.client.clone(), request, start)
     }
+}
+
+/// Keeps the first failed keys, as far as a heartbeat has room for them.
+pub(super) fn bound_failed_keys(failures: Vec<KeyFailure>) -> Vec<KeyFailure> {
+    let mut bytes = 0;
+    let fitting = failures.into_iter().take(KEY_FAILURES_MAX).take_while(|failure| {
+        bytes += failure.encoded_len();
+        bytes <= FAILED_KEYS_BYTES_MAX
+    });
+    fitting.collect()
 }
 
 /// Converts a lease or an interval from the mesh.

@@ -574,6 +574,9 @@ services! {
         list_services = "ListServices" (ListServicesRequest) -> ListServicesResponse;
         get_service = "GetService" (GetServiceRequest) -> Service;
         explain_key = "ExplainKey" (ExplainKeyRequest) -> KeyTimeline;
+        list_key_agents = "ListKeyAgents" (ListKeyAgentsRequest) -> ListKeyAgentsResponse;
+        restart_key = "RestartKey" (RestartKeyRequest) -> KeyAgent;
+        stop_key = "StopKey" (StopKeyRequest) -> KeyAgent;
     }
     rebalance_service_server::RebalanceService {
         list_rebalance_plans = "ListRebalancePlans" (ListRebalancePlansRequest) -> ListRebalancePlansResponse;
@@ -610,6 +613,7 @@ services! {
         disarm_alarm = "DisarmAlarm" (DisarmAlarmRequest) -> ListAlarmsResponse;
         get_history = "GetHistory" (GetHistoryRequest) -> History;
         compact_history = "CompactHistory" (CompactHistoryRequest) -> Compaction;
+        compact_archived_history = "CompactArchivedHistory" (CompactArchivedHistoryRequest) -> Compaction;
         get_upgrade = "GetUpgrade" (GetUpgradeRequest) -> Upgrade;
         finalize_upgrade = "FinalizeUpgrade" (FinalizeUpgradeRequest) -> FeatureLevel;
     }

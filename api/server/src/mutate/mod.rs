@@ -57,6 +57,12 @@ impl MutationResult {
         self.recorded.unit.changes()
     }
 
+    /// Returns the revision and the wall-clock time of the unit. A retry gets those of the first attempt.
+    pub(crate) fn committed_at(&self) -> (Revision, u64) {
+        let unit = &self.recorded.unit;
+        (unit.position.revision, unit.stamp.wall_ms)
+    }
+
     pub(crate) fn events(&self) -> &[Event] {
         match &self.recorded.unit.outcome {
             Outcome::Applied { events, .. } => events,

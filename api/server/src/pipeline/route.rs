@@ -113,6 +113,8 @@ impl Pipeline {
         Ok(match method.action.as_str() {
             // Only the leader knows how far the others are behind.
             "status.get" if is_linearizable => Route::PreferLeader,
+            // Only the leader knows the failures of keys' own processes.
+            "shards.why" if is_linearizable => Route::PreferLeader,
             // Only the leader knows the feature levels of the other clusters.
             "upgrade.status" if is_linearizable && self.core.has_topology() => Route::PreferLeader,
             // Only the leader knows the load, which affects placement.

@@ -2,7 +2,10 @@
 //!
 //! All keys derive from one replicated secret. The leader creates it at the first request, so a mesh of any age gets one.
 
-use aws_lc_rs::hmac;
+use aws_lc_rs::{
+    hmac,
+    signature::{Ed25519KeyPair, KeyPair as _},
+};
 use proto::v1;
 use statemachine::{
     ApplyOutcome, Conditions, CreateMeshSecret, MeshState, Origin,
@@ -28,13 +31,20 @@ impl Api {
         let namespace = require_namespace(mesh, &id)?;
         self.core.check_namespace_access(&rpc.call, namespace)?;
 
-        let secret = match secret_of(mesh) {
-            Some(secret) => secret,
-            None => self.create_secret(&rpc.call).await?,
+        let secret = self.secret(&rpc.call, mesh).await?;
+        let keys = v1::ForwardingKey {
+            key: derive(&secret, "forwarding-key", namespace),
+            permit_key: permit_signer(&secret, namespace)?.public_key().as_ref().to_vec(),
         };
-        let key = derive(&secret, namespace);
-        let response = self.respond_at(mesh.position().revision, v1::ForwardingKey { key });
-        Ok(forbid_caching(response))
+        Ok(forbid_caching(self.respond_at(mesh.position().revision, keys)))
+    }
+
+    /// Returns the mesh's secret, which this creates if `mesh` has none.
+    pub(super) async fn secret(&self, call: &Call, mesh: &MeshState) -> Result<MeshSecret, Error> {
+        match secret_of(mesh) {
+            Some(secret) => Ok(secret),
+            None => self.create_secret(call).await,
+        }
     }
 
     /// Proposes a secret, and returns the one that the mesh has then. Another request may have been first.
@@ -66,9 +76,15 @@ fn secret_of(mesh: &MeshState) -> Option<MeshSecret> {
     mesh.mesh()?.secret
 }
 
+/// Returns the key that signs a namespace's permits. The forwarding key would not do, because every reader can fetch it.
+pub(super) fn permit_signer(secret: &MeshSecret, namespace: &Namespace) -> Result<Ed25519KeyPair, Error> {
+    Ed25519KeyPair::from_seed_unchecked(&derive(secret, "permit-key", namespace))
+        .map_err(|_| Error::internal("cannot derive the key for permits"))
+}
+
 /// Another service can reuse a deleted namespace's name, so the revision of its creation is part of the key.
-fn derive(secret: &MeshSecret, namespace: &Namespace) -> Vec<u8> {
-    let message = format!("forwarding-key {} {}", namespace.id, namespace.meta.created.revision);
+fn derive(secret: &MeshSecret, purpose: &str, namespace: &Namespace) -> Vec<u8> {
+    let message = format!("{purpose} {} {}", namespace.id, namespace.meta.created.revision);
     let tag = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, &secret.0), message.as_bytes());
     tag.as_ref().to_vec()
 }

@@ -12,6 +12,8 @@ mod forwarding_key;
 pub(crate) mod grpc;
 mod health;
 mod history_loss;
+mod key_failures;
+mod key_permits;
 mod namespaces;
 mod operations;
 pub(crate) mod peers;

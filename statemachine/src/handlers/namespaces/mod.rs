@@ -1,5 +1,6 @@
 //! `namespaces.create`, `namespaces.set_policy`, `namespaces.delete`
 
+mod keys;
 mod observe_serving;
 mod reshape_namespace;
 pub(super) mod shape_namespace;

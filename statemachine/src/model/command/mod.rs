@@ -5,6 +5,7 @@
 
 mod access;
 mod drains;
+mod keys;
 mod mesh;
 mod namespaces;
 mod nodes;
@@ -15,7 +16,9 @@ mod shards;
 
 use serde::{Deserialize, Serialize};
 
-pub use self::{access::*, drains::*, mesh::*, namespaces::*, nodes::*, peers::*, plans::*, regions::*, shards::*};
+pub use self::{
+    access::*, drains::*, keys::*, mesh::*, namespaces::*, nodes::*, peers::*, plans::*, regions::*, shards::*,
+};
 
 /// Passes the names of all commands to a macro. The order is part of the encoding: append, and never remove a name.
 macro_rules! with_commands {
@@ -126,6 +129,9 @@ macro_rules! with_commands {
             // Feature level 7.
             BindStore,
             ForgetStore,
+            CompactArchivedHistory,
+            RestartKey,
+            StopKey,
         }
     };
 }

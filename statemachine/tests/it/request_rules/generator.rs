@@ -2,7 +2,8 @@
 
 use proptest::prelude::*;
 use statemachine::{
-    BindStore, Command, CreateMeshSecret, ForgetStore, ReportUnsaved, SetNamespaceRules, record::MeshSecret,
+    BindStore, Command, CreateMeshSecret, ForgetStore, ReportUnsaved, RestartKey, SetNamespaceRules, StopKey,
+    record::MeshSecret,
 };
 
 use super::{confirmed, declare, join_with, keys};
@@ -45,5 +46,13 @@ pub fn command() -> impl Strategy<Value = Command> {
         })),
         "[a-c]".prop_map(|store| Command::from(BindStore { id: pages(), store })),
         Just(Command::from(ForgetStore { id: pages() })),
+        any::<u64>().prop_map(|key_hash| Command::from(RestartKey {
+            namespace: pages(),
+            key_hash
+        })),
+        any::<u64>().prop_map(|key_hash| Command::from(StopKey {
+            namespace: pages(),
+            key_hash
+        })),
     ]
 }

@@ -89,6 +89,12 @@ fn resting(world: &World<'_>) -> Ask {
     of_shard("rests", world.shards.next())
 }
 
+/// Returns a request for a key of `rests`.
+fn of_key(_: &World<'_>) -> Ask {
+    let request = json!({ "namespace": "rests", "keyHash": "00000000000000ff" });
+    Ask::new(request, "namespace/rests")
+}
+
 /// Applies `rpc` to an unused shard, and returns a request for that shard.
 fn held(world: &World<'_>, rpc: &str) -> Ask {
     let ask = resting(world);
@@ -192,6 +198,7 @@ pub fn reads() -> Vec<Row> {
         read("ExplainKey", |_| {
             Ask::new(json!({ "namespace": "rests", "key": "k" }), "")
         }),
+        read("ListKeyAgents", |_| Ask::new(json!({ "namespace": "rests" }), "")),
         read("ListNamespaces", |_| Ask::new(json!({ "limit": 3 }), "")),
         read("GetNamespace", |_| of_namespace("rests")),
         read("GetForwardingKey", |_| of_namespace("rests")),
@@ -244,6 +251,16 @@ pub fn namespaces() -> Vec<Row> {
             "ForgetStore",
             bound,
             Rule::By(|_| outdated(of_namespace("rests")), "revision_mismatch", OUTDATED),
+        ),
+        command(
+            "RestartKey",
+            of_key,
+            Rule::By(|world| outdated(of_key(world)), "revision_mismatch", OUTDATED),
+        ),
+        command(
+            "StopKey",
+            of_key,
+            Rule::By(|world| outdated(of_key(world)), "revision_mismatch", OUTDATED),
         ),
         command(
             "DeleteNamespace",

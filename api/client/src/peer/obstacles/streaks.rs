@@ -95,6 +95,10 @@ impl Obstacles {
             }
         }
 
+        self.on_key_failed(shard, key, began, now);
+    }
+
+    pub(in crate::peer) fn on_key_failed(&mut self, shard: &ShardKey, key: u64, began: Instant, now: Instant) {
         let subject = Subject::Key(key, shard.clone());
         if let Some(streak) = self.extend_streak(&subject, began, now)
             && streak.proves_obstacle_of(&subject)

@@ -29,6 +29,14 @@ impl Serving {
         self.table.read().ledger.lock().counts.add(end, None);
     }
 
+    /// Counts a request that was refused because its key's own process has failed, as a server's error.
+    ///
+    /// Such failures can make the key an obstacle, but never its whole shard, whose other keys have other processes.
+    pub fn count_key_failure(&self, shard: &ShardKey, key_hash: u64, began: Instant) {
+        self.count_end(RequestEnd::ServerError);
+        self.with_obstacles(|obstacles| obstacles.on_key_failed(shard, key_hash, began, Instant::now()));
+    }
+
     /// Records a failed attempt to connect to another peer. `why` must contain no key.
     ///
     /// The mesh learns of failures that span a second. They end with [`Serving::report_reached`], or 10 s after the last.

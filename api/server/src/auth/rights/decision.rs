@@ -46,7 +46,7 @@ const DECISIONS: &[(Decision, &[&str])] = &[
     (Decision::Confined(NAMESPACE), &[
         "shards.get", "shards.locate", "shards.history", "shards.move", "shards.cancel_move", "shards.pause",
         "shards.resume", "shards.disable", "shards.enable", "shards.split", "shards.merge", "shards.heat",
-        "shards.why", "rebalance.plan",
+        "shards.why", "rebalance.plan", "keys.list", "keys.restart", "keys.stop",
     ]),
     (Decision::Confined(named(Kind::Operation, "id")), &["operations.get", "operations.cancel"]),
     (Decision::Confined(named(Kind::Approval, "id")), &["approvals.get", "approvals.approve", "approvals.reject"]),
@@ -73,7 +73,7 @@ const DECISIONS: &[(Decision, &[&str])] = &[
         "namespaces.bind_store",
         "credentials.revoke", "revocations.list", "revocations.lift", "backup.save", "config.set", "config.rollback",
         "members.invite", "members.add", "members.promote", "members.remove", "leader.transfer", "alarms.disarm",
-        "history.compact", "upgrade.finalize", "node.report", "node.log-level",
+        "history.compact", "history.compact_archived", "upgrade.finalize", "node.report", "node.log-level",
         "clusters.apply", "clusters.promote", "clusters.demote", "clusters.failback",
         "replication.import", "replication.reseed", "replication.hand_over", "replication.deliver",
     ]),

@@ -148,7 +148,7 @@ impl Reach {
         if let Outcome::Applied { changes, events } | Outcome::Staged { changes, events, .. } = &mut unit.outcome {
             let had_effect = !changes.is_empty() || !events.is_empty();
             changes.retain(|change| self.has_change(mesh, change));
-            events.retain(|event| plan_of(event).is_some_and(|id| self.has_plan_id(mesh, id)));
+            events.retain(|event| is_key_order(event) || plan_of(event).is_some_and(|id| self.has_plan_id(mesh, id)));
             events.extend(refusals);
             // A revision without changes and events reads as "unchanged". An empty list of refusals reads as nothing.
             if had_effect && changes.is_empty() && events.is_empty() {
@@ -177,6 +177,11 @@ impl Reach {
         let (refusals, suppressed) = (Vec::from_iter(own.cloned()), 0);
         (!refusals.is_empty()).then_some(Event::RequestsRefused { refusals, suppressed })
     }
+}
+
+/// Returns true for an event that only tells the hash of the key which its request was about.
+fn is_key_order(event: &Event) -> bool {
+    matches!(event, Event::KeyRestartOrdered { .. } | Event::KeyStopOrdered { .. })
 }
 
 /// Returns the plan whose state an event changes.

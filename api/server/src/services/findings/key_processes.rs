@@ -1,9 +1,11 @@
 //! The findings about keys with a process of their own, and about their folders. No shard moves because of them.
 
 use proto::v1::status::Finding;
-use serving::{KeyProcesses, Live};
+use serving::{FailedKey, KeyProcesses, Live};
+use statemachine::record::format_hash;
 
 use super::{WARNING, finding, in_service};
+use crate::services::key_failures;
 
 /// Every write waits for a sync, so users notice a mean time of this length.
 const SLOW_SYNC_MS: u64 = 1_000;
@@ -23,10 +25,28 @@ fn failing_keys(service: &str, processes: &KeyProcesses) -> Option<Finding> {
         1 => format!("the process of 1 key of {service} has failed in the last minute"),
         keys => format!("the processes of {keys} keys of {service} have failed in the last minute"),
     };
-    let detail = format!("{most} on {peer}");
-    let hint =
-        format!("read the log of {peer}, or open /keys at its --admin address. Both name each key and its failure");
+    // An agent of release 0.5.0 reports only the number.
+    let detail = match key_failures::newest_first(processes).first() {
+        Some(newest) => describe_failed_key(newest),
+        None => format!("{most} on {peer}"),
+    };
+    let hint = format!("`mesh keys list {service}` shows each of these keys with its failure");
     Some(finding("KEYS_FAILING", WARNING, summary, &detail, &hint))
+}
+
+fn describe_failed_key(key: &FailedKey) -> String {
+    let failure = &key.failure;
+    let name = match failure.key.as_str() {
+        "" => format!("the key with the hash {}", format_hash(failure.hash)),
+        text => format!("the key \"{text}\""),
+    };
+
+    let mut detail = format!("{name} on {}: {}", key.peer, key_failures::describe(key));
+    if !failure.last_lines.is_empty() {
+        detail += &format!("; its last lines: {}", failure.last_lines.join(" | "));
+    }
+    // Clients choose the key, and may shape the output. Neither may pass for a command that the finding recommends.
+    detail.replace('`', "'")
 }
 
 /// The requests that fail because of it have a critical finding of their own.

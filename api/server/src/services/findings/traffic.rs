@@ -45,10 +45,17 @@ pub(super) fn findings(mesh: &MeshState, survey: &Survey, live: Option<&Live>) -
             failing.detail = format!("a shard of {} is unserved: {}", namespace.id, outage.describe());
             failing.hint = hint(mesh, namespace, outage.cause);
             failing.cause = outage.cause.as_str().to_owned();
+        } else if has_failed_keys(live, service) {
+            failing.hint = format!("`mesh keys list {service}` shows the keys whose own process has failed");
         }
         found.push(failing);
     }
     found
+}
+
+fn has_failed_keys(live: Option<&Live>, service: &str) -> bool {
+    let processes = live.and_then(|live| live.key_processes.get(service));
+    processes.is_some_and(|processes| !processes.failed.is_empty())
 }
 
 /// Returns true if requests cannot reach the service of these shards, and no ordinary move explains that.

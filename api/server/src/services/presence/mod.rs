@@ -1,5 +1,6 @@
 //! `PresenceService`
 
+mod failed_keys;
 pub(super) mod failures;
 mod heat;
 mod hottest;
@@ -280,6 +281,7 @@ fn parse_report(message: v1::HeartbeatRequest) -> Result<Report, Error> {
         lease_epoch,
         stuck_map,
         seen_epoch,
+        failed_keys,
     } = message;
     let hottest = hottest::parse(&hottest)?;
     let condition = match v1::presence::Condition::try_from(condition) {
@@ -328,6 +330,7 @@ fn parse_report(message: v1::HeartbeatRequest) -> Result<Report, Error> {
         requests: requests.map(requests::parse),
         obstacles: obstacles::parse(&obstacles),
         stuck_map: failures::printable(&stuck_map),
+        failed_keys: failed_keys::parse(&failed_keys),
     })
 }
 

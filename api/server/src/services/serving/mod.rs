@@ -41,6 +41,23 @@ impl ServingService for Api {
     async fn explain_key(&self, request: Request<v1::ExplainKeyRequest>) -> Result<Response<v1::KeyTimeline>, Status> {
         self.serve_rpc(request, |rpc| self.key_timeline(rpc)).await
     }
+
+    async fn list_key_agents(
+        &self,
+        request: Request<v1::ListKeyAgentsRequest>,
+    ) -> Result<Response<v1::ListKeyAgentsResponse>, Status> {
+        self.serve_rpc(request, |rpc| self.key_agents(rpc)).await
+    }
+
+    async fn restart_key(&self, request: Request<v1::RestartKeyRequest>) -> Result<Response<v1::KeyAgent>, Status> {
+        self.serve_mutation(request, |context, message| self.permit_restart(context, message))
+            .await
+    }
+
+    async fn stop_key(&self, request: Request<v1::StopKeyRequest>) -> Result<Response<v1::KeyAgent>, Status> {
+        self.serve_mutation(request, |context, message| self.permit_stop(context, message))
+            .await
+    }
 }
 
 impl Api {

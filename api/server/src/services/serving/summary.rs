@@ -10,10 +10,14 @@ use super::{
     catalog::Catalog,
     trends::{Requests, Trends},
 };
-use crate::{services::findings::health_of, wire::convert};
+use crate::{
+    services::{findings::health_of, key_failures},
+    wire::convert,
+};
 
 const OUTAGES_MAX: usize = 100;
 const MOVES_MAX: usize = 20;
+const FAILED_KEYS_MAX: usize = 20;
 
 /// The findings and moves of all services, grouped once for a whole page.
 pub(super) struct Summaries<'a> {
@@ -75,7 +79,17 @@ impl<'a> Summaries<'a> {
             findings,
             last_hour: self.trends.last_hour(name),
             awake_keys: u32::try_from(catalog.awake_keys(name).unwrap_or(0)).unwrap_or(u32::MAX),
+            failed_keys: self.failed_keys(name),
         })
+    }
+
+    fn failed_keys(&self, service: &str) -> Vec<v1::KeyFailure> {
+        let Some(live) = &self.catalog.live else {
+            return Vec::new();
+        };
+        let named = live.key_processes.get(service).map(key_failures::newest_first);
+        let shown = named.into_iter().flatten().take(FAILED_KEYS_MAX);
+        shown.map(|key| key_failures::to_message(key, live.at_ms)).collect()
     }
 
     fn outages(&self, namespaces: &[&Namespace]) -> Vec<service::Outage> {

@@ -5,6 +5,7 @@
 mod changes;
 mod observed;
 mod outages;
+mod own_process;
 mod reader;
 mod records;
 mod timeline;
@@ -23,6 +24,7 @@ use tonic::Response;
 
 use self::{
     observed::Versions,
+    own_process::OwnProcess,
     records::{Key, Records},
     timeline::Inquiry,
 };
@@ -75,6 +77,8 @@ impl Api {
         }
         let (now_ms, unknown) = self.end_of_history(mesh, at_ms);
         let to_ms = at_ms.unwrap_or(now_ms).min(now_ms);
+        let live = self.core.presence.live();
+        let own_process = OwnProcess::find(mesh, live.as_deref(), &key);
         let read = move |cancellation: &ReadCancellation| {
             let inquiry = Inquiry {
                 key: &key,
@@ -87,7 +91,8 @@ impl Api {
             };
             inquiry.run(&mut Reader::new(&view, cancellation))
         };
-        let timeline = self.core.history.read(&call.request_id, call.deadline, read).await?;
+        let mut timeline = self.core.history.read(&call.request_id, call.deadline, read).await?;
+        own_process.add_to(&mut timeline, to_ms, now_ms);
         Ok(self.respond_at(head, timeline))
     }
 
