@@ -19,7 +19,7 @@ use landlock::{
 use rustix::thread::CapabilitySet;
 use serde::{Deserialize, Serialize};
 
-use self::boundary::{Boundary, ENTRIES_MAX};
+use self::boundary::{Boundary, ENTRIES_MAX, resolve};
 use crate::{Error, kernel};
 
 /// Each entry of a frozen folder adds some microseconds to each start. This many are worth a warning.
@@ -134,17 +134,23 @@ impl Confinement {
         boundary.for_each_open_entry(|entry| drop((&mut ruleset).add_rule(PathBeneath::new(entry, all))))?;
 
         let working_folder = working_folder();
+        let own = Vec::from_iter(self.own.iter().map(|folder| resolve(folder, |_| {})));
         for folder in boundary.frozen() {
-            // These rights pass to all that is below. They reveal nothing of a hidden file, but would open a hidden
-            // folder's names and sockets. Python must list its working folder to import from it.
-            let rights = if !boundary.leads_to_hidden_folder(folder) {
-                AccessFs::ReadDir | AccessFs::ResolveUnix
-            } else if working_folder.as_deref() == Some(folder) {
-                BitFlags::from(AccessFs::ReadDir)
-            } else {
-                continue;
-            };
-            if let Ok(folder) = PathFd::new(folder) {
+            // These rights pass to all that is below, and reveal nothing of a hidden file's content.
+            let mut rights = BitFlags::<AccessFs>::EMPTY;
+
+            // The names in a hidden folder are secret too. But Python must list its working folder to import from it.
+            if !boundary.leads_to_hidden_folder(folder) || working_folder.as_deref() == Some(folder) {
+                rights |= AccessFs::ReadDir;
+            }
+            // A database that restarts makes a new socket in `/run`. The neighbours' sockets lie beside the own folders.
+            if !own.iter().any(|own| own.starts_with(folder)) {
+                rights |= AccessFs::ResolveUnix;
+            }
+
+            if !rights.is_empty()
+                && let Ok(folder) = PathFd::new(folder)
+            {
                 (&mut ruleset)
                     .add_rule(PathBeneath::new(folder, rights))
                     .map_err(io::Error::other)?;
