@@ -4,6 +4,7 @@
 #   PATH=$(scripts/tool.sh NAME):$PATH
 #
 #   - actionlint   lints the workflows
+#   - bubblewrap   `bwrap`, for the recipe of docs/services/isolation.md
 #   - cargo-deny   enforces deny.toml
 #   - etcd         and etcdctl, which the benchmarks compare with
 #   - gitea        a Git server, for a recipe of docs/services/recipes.md
@@ -19,8 +20,8 @@
 #   - seaweedfs    `weed`, an S3 server for those databases
 #   - tomcat       catalina.sh and a Java runtime, for a recipe of docs/services/recipes.md
 #
-# Glewlwyd, HAProxy, nginx, PostgreSQL, Prometheus, Redis and Tomcat are unpacked from Debian's or Ubuntu's packages. They are
-# never installed, because that would start them. The other tools come from conda-forge, through micromamba.
+# Bubblewrap, Glewlwyd, HAProxy, nginx, PostgreSQL, Prometheus, Redis and Tomcat are unpacked from Debian's or Ubuntu's packages.
+# They are never installed, because that would start most of them. The other tools come from conda-forge, through micromamba.
 # Without micromamba, cargo-deny is compiled. If a tool is unavailable, the script exits with 1, and the last line on stderr
 # is the reason.
 set -euo pipefail
@@ -41,6 +42,7 @@ kubernetes)
 litestream) version=0.5.10 packages=("litestream=$version") ;;
 seaweedfs) version=4.18 packages=("seaweedfs=$version") programs=(weed) ;;
 traefik) version=3.7.1 packages=("traefik=$version") ;;
+bubblewrap) debs=(bubblewrap) programs=(bwrap) ;;
 glewlwyd) debs=(glewlwyd dbconfig-no-thanks) ;;
 haproxy | nginx | prometheus) debs=("$name") ;;
 postgresql) debs=(postgresql postgresql-client) programs=(postgres initdb psql) ;;

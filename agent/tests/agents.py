@@ -145,6 +145,8 @@ class Service:
     def __init__(self, mesh: DevMesh, folder: Path, stack: ExitStack) -> None:
         self.mesh, self.folder, self.stack = mesh, folder, stack
         self.name = f"s{os.urandom(4).hex()}"
+        # It is not in `folder`, because a key's process can create no file beside the agent's exit proofs.
+        self.run_folder = folder.with_name(f"{folder.name}-run")
         # The words before `mesh` in each command.
         self.prefix: list[str] = []
         self.admin = stack.enter_context(Client(mesh.context))
@@ -162,7 +164,7 @@ class Service:
         admin_port, log = free_port(), self.folder / f"{name}.log"
         env = {variable: value for variable, value in os.environ.items() if not variable.startswith("MESH_")}
         env.update(MESH_CONTEXT=str(self.mesh.context), MESH_PEER_NAME=f"{self.name}-{name}")
-        env.update(MESH_RUN_DIR=str(self.folder / "run"))
+        env.update(MESH_RUN_DIR=str(self.run_folder))
         command = [*self.prefix, PROGRAMS / "mesh", arguments[0], "--admin", admin or f"{HOST}:{admin_port}"]
         command += arguments[1:]
         with log.open("ab") as output:

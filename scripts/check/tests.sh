@@ -134,7 +134,7 @@ step_pytest() { pytest_chosen api/python; }
 
 # Runs `mesh agent` and `mesh proxy` with real services.
 step_agent() {
-    list_missing typescript isolation mounts seaweedfs
+    list_missing typescript isolation mounts seaweedfs bubblewrap
     pytest_chosen agent/tests
 }
 

@@ -267,6 +267,8 @@ impl Counters {
             clock: Arc::clone(&setup.recorder),
         };
         let socket = fleet::socket(setup, workload);
+        let folder = socket.with_file_name("");
+        std::fs::create_dir_all(&folder).map_err(Error::file(&folder))?;
         let listener = UnixListener::bind(&socket).map_err(Error::file(&socket))?;
         let mut store = JoinSet::new();
         store.spawn(journal.clone().serve_store(listener));

@@ -188,8 +188,10 @@ fn address_on(host: usize, loopback: String, setup: &Setup, mesh: &Mesh) -> Resu
 }
 
 /// Returns the socket of a workload's store of counters.
+///
+/// It has a folder of its own. Keys' processes create their locks there, which they could not do beside the agents' tokens.
 pub(super) fn socket(setup: &Setup, workload: &str) -> PathBuf {
-    setup.scratch.join(format!("{workload}.sock"))
+    setup.scratch.join(format!("{workload}.d/sock"))
 }
 
 /// Returns the host and the port of an address.
