@@ -13,6 +13,9 @@ use crate::{
     prompt,
 };
 
+/// The settings by which the mesh deletes history, whether or not an archive has it.
+pub const DELETING_SETTINGS: [&str; 2] = ["retention.history", "retention.history_revisions"];
+
 /// Describes the history that is deleted: `412 revisions of history and audit (1 to 412, made from … to …)`.
 pub fn describe(loss: &HistoryLoss) -> String {
     let (first, last) = (loss.first_revision, loss.last_revision);
@@ -57,7 +60,7 @@ pub fn warning(config: &Config) -> Option<String> {
 /// Lists the history retention settings with their units, which exposes a number given in the wrong unit.
 fn describe_retention(config: &Config) -> String {
     let settings = config.items.iter().filter(|setting| setting.value > 0);
-    let settings = settings.filter(|setting| setting.name.starts_with("retention.history"));
+    let settings = settings.filter(|setting| DELETING_SETTINGS.contains(&setting.name.as_str()));
     let settings: Vec<String> = settings.map(format_with_unit).collect();
     match settings.is_empty() {
         true => "This".to_owned(),

@@ -1,8 +1,17 @@
 //! Durations as people write them: `500ms`, `20s`, `1h30m`, `90 min`, `2 days`, `PT1H`.
 
-use std::time::Duration;
+use std::{ops::RangeInclusive, time::Duration};
 
 use jiff::{Span, SpanRelativeTo};
+
+/// The units of the compact form, with their lengths in milliseconds.
+const UNITS: [(&str, u64); 5] = [
+    ("d", 86_400_000),
+    ("h", 3_600_000),
+    ("m", 60_000),
+    ("s", 1_000),
+    ("ms", 1),
+];
 
 /// The reason why a text is not a duration.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -89,6 +98,25 @@ fn parse_words(text: &str) -> Option<Duration> {
     (length.subsec_nanos() % 1_000_000 == 0).then_some(length)
 }
 
+/// Returns the refusal of a number that lacks its unit. It offers each unit that puts the number into `allowed_ms`.
+#[must_use]
+pub fn ask_for_unit(number: u64, allowed_ms: &RangeInclusive<u64>) -> String {
+    let fitting = UNITS
+        .iter()
+        .filter(|(_, size)| number.checked_mul(*size).is_some_and(|ms| allowed_ms.contains(&ms)));
+    let spellings: Vec<String> = fitting.map(|(unit, _)| format!("{number}{unit}")).collect();
+
+    let advice = match spellings.as_slice() {
+        [] => {
+            let [min, max] = [allowed_ms.start(), allowed_ms.end()].map(|ms| format(Duration::from_millis(*ms)));
+            format!("a duration from {min} to {max}")
+        }
+        [only] => only.clone(),
+        [others @ .., last] => format!("{} or {last}", others.join(", ")),
+    };
+    format!("`{number}` has no unit: write {advice}")
+}
+
 /// Formats a duration without blanks, as it can be typed: `1h30m`. Whole milliseconds are kept.
 #[must_use]
 pub fn format(duration: Duration) -> String {
@@ -97,13 +125,7 @@ pub fn format(duration: Duration) -> String {
         return "0s".to_owned();
     }
     let mut out = String::new();
-    for (unit, size) in [
-        ("d", 86_400_000),
-        ("h", 3_600_000),
-        ("m", 60_000),
-        ("s", 1_000),
-        ("ms", 1),
-    ] {
+    for (unit, size) in UNITS {
         if ms >= size {
             out.push_str(&(ms / size).to_string());
             out.push_str(unit);
@@ -192,6 +214,19 @@ mod tests {
         }
         for text in ["99999999999999999999s", "18446744073709551615h"] {
             std::assert_matches!(parse(text), Err(ParseError::TooLong(_)), "{text}");
+        }
+    }
+
+    #[test]
+    fn number_without_a_unit_is_offered_the_units_that_fit() {
+        for (number, allowed_ms, advice) in [
+            (90, 0..=315_360_000_000, "90d, 90h, 90m, 90s or 90ms"),
+            (31_536_000, 0..=315_360_000_000, "31536000s or 31536000ms"),
+            (10, 1_000..=60_000, "10s"),
+            (u64::MAX, 1_000..=60_000, "a duration from 1s to 1m"),
+        ] {
+            let expected = format!("`{number}` has no unit: write {advice}");
+            assert_eq!(ask_for_unit(number, &allowed_ms), expected);
         }
     }
 

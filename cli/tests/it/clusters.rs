@@ -316,10 +316,10 @@ async fn change_that_deletes_history_needs_yes_without_a_terminal() {
         .says("RollbackConfig", [Reply::at(&set, 44)]);
     let mut text = String::new();
     for line in [
-        "config set retention.idempotency_key=3600",
-        "config set retention.idempotency_key=3600 --yes",
-        "config set retention.idempotency_key=3600 --dry-run",
-        "config set retention.idempotency_key=3600 --yes -o name",
+        "config set retention.idempotency_key=3.6s",
+        "config set retention.idempotency_key=3.6s --yes",
+        "config set retention.idempotency_key=3.6s --dry-run",
+        "config set retention.idempotency_key=3.6s --yes -o name",
         "config rollback 12",
         "config rollback 12 --yes",
         "config rollback 12 --dry-run",

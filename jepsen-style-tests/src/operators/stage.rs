@@ -122,7 +122,7 @@ impl SharedState {
     /// # Errors
     /// The mesh rejects a request.
     pub async fn populate(root: &Client, peers: usize, clusters: usize, batches_at_once: usize) -> Result<Self> {
-        apply_settings(root, &[("limits.clusters", "1000"), ("approvals.ttl", "60000")]).await?;
+        apply_settings(root, &[("limits.clusters", "1000"), ("approvals.ttl", "1m")]).await?;
         let requests = (0..clusters).map(|index| async move {
             let request = ApplyClusterRequest {
                 id: format!("region-{index}"),

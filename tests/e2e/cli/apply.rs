@@ -137,8 +137,8 @@ fn error_names_its_file_and_line_and_nothing_is_applied() {
         ),
         ("shards: 4", "shards:", 8, "null"),
         ("2160h", "soon", 3, "retention.history"),
-        ("2160h", "90", 3, "without a unit it means 90 ms"),
-        ("2160h", "7776000", 3, "without a unit it means 7776000 ms"),
+        ("2160h", "90", 3, "has no unit: write 90d, 90h, 90m, 90s or 90ms"),
+        ("2160h", "7776000", 3, "has no unit: write 7776000s or 7776000ms"),
         ("namespaces:", "namespace:", 4, "unknown field"),
         ("shards: 4", "shards: 8", 8, "`shards` cannot change from 4 to 8"),
         ("movesMax: 2", "movesMax: 0", 9, "cannot use `movesMax`"),
@@ -209,7 +209,7 @@ fn diff_and_dry_run_warn_of_deleted_history_and_moved_shards() {
     assert!(shown.contains("1ms permanently deletes all older history"), "{shown}");
     let longer = run(&mesh, &SHOP.replace("2160h", "100d"), &reader, 1).stdout;
     assert!(!longer.contains("warning"), "{longer}");
-    run(&mesh, &SHOP.replace("2160h", "7776000000"), "diff", 0);
+    run(&mesh, &SHOP.replace("2160h", "7776000000ms"), "diff", 0);
     let later = run(&mesh, &SHOP.replace("2160h", "1h"), "diff", 1).stdout;
     assert!(later.contains("1h permanently deletes all older history"), "{later}");
 

@@ -36,6 +36,46 @@ fn run(mut command: Command, directory: &Path, input: &[u8]) -> (i32, Vec<u8>, S
 }
 
 #[test]
+fn every_duration_of_a_setting_needs_its_unit_and_printed_values_are_accepted() {
+    let mesh = mesh_of_one();
+    let list = || mesh.mesh(["config", "list", "--json"]).ok().unwrap().json().unwrap();
+    let before = list();
+
+    let refused = mesh.mesh(["config", "set", "retention.history=31536000", "--yes"]);
+    let refused = refused.expect_code(2).unwrap().stderr;
+    assert!(refused.contains("write 31536000s or 31536000ms"), "{refused}");
+
+    // The console sends the text of its form as it is.
+    let set = |name: &str, value: serde_json::Value, dry_run: bool| {
+        let change = json!({ "settings": { name: value }, "dryRun": dry_run });
+        admin(&mesh).send("PATCH", "/meshkit/config", &change)
+    };
+    let settings = before["items"].as_array().unwrap().iter();
+    let durations: Vec<_> = settings.filter(|setting| setting["unit"] == "ms").collect();
+    assert!(durations.len() > 10, "{before}");
+    for setting in durations {
+        let name = setting["name"].as_str().unwrap();
+        let refusal = set(name, setting["max"].to_string().into(), false).refused("invalid_argument");
+        assert!(refusal.json.to_string().contains("has no unit"), "{refusal:?}");
+
+        set(name, setting["text"].clone(), true).ok();
+        set(name, setting["value"].clone(), true).ok();
+    }
+
+    let file = mesh.scratch().join("mesh.yaml");
+    fs::write(&file, "settings: {retention.history: 31536000000, presence.lease: 10}").unwrap();
+    for (principal, verb) in [("read", "diff"), ("admin", "apply")] {
+        let refused = mesh.mesh_as(principal, [verb, "-f", file.to_str().unwrap()]);
+        let refused = refused.expect_code(2).unwrap().stderr;
+        assert!(refused.contains("write 31536000000ms"), "{refused}");
+        assert!(refused.contains("write 10s"), "{refused}");
+    }
+
+    assert_eq!(list()["items"], before["items"]);
+    mesh.mesh(["config", "set", "rebalance.ramp=0"]).ok().unwrap();
+}
+
+#[test]
 fn change_of_settings_shows_parsed_values_and_deleted_history() {
     let mesh = mesh_of_one();
     register(&mesh, "edge-1");
@@ -43,7 +83,7 @@ fn change_of_settings_shows_parsed_values_and_deleted_history() {
     let dry_run = wait_for(SOON, "history older than 1.5 s", || {
         mesh.mesh(["peers", "label", "edge-1", "a=b"]).ok().unwrap();
         mesh.mesh(["peers", "label", "edge-1", "a=c"]).ok().unwrap();
-        let seen = mesh.mesh(["config", "set", "retention.history=1500", "--dry-run"]);
+        let seen = mesh.mesh(["config", "set", "retention.history=1500ms", "--dry-run"]);
         seen.stdout.contains("it would delete").then_some(seen)
     });
     let dry_run = dry_run.unwrap().ok().unwrap();
@@ -113,7 +153,7 @@ fn change_of_settings_shows_parsed_values_and_deleted_history() {
         let (_, revision) = done.stdout.split_once("revision ").unwrap();
         revision.split_once(')').unwrap().0.to_owned()
     };
-    let revision = deletes(&["config", "set", "retention.history=1500"]);
+    let revision = deletes(&["config", "set", "retention.history=1500ms"]);
     mesh.mesh(["config", "set", "--reset", "retention.history"])
         .ok()
         .unwrap();

@@ -23,7 +23,7 @@ const FILE_MEBIBYTES_MAX: u64 = 1;
 #[derive(Debug, clap::Args)]
 pub struct Args {
     /// Depending on the setting: an integer, a duration (15m, 1h30m), a percentage (20%, 0.5%), HOST:PORT, or a word
-    /// (admin, auto). A duration without a unit is in milliseconds
+    /// (admin, auto). A duration needs its unit, unless it is 0
     #[arg(value_name = "NAME=VALUE", value_parser = pair, required_unless_present_any = ["reset", "file"])]
     settings: Vec<(String, String)>,
     /// Read one NAME=VALUE per line from a file, with `#` comments; `-` is standard input. Arguments override it

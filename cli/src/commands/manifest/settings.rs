@@ -11,6 +11,7 @@ use super::{
 };
 use crate::{
     failure::Failure,
+    history_loss::DELETING_SETTINGS,
     misspelt_setting,
     output::{
         config::{format_default, format_setting},
@@ -18,12 +19,8 @@ use crate::{
     },
 };
 
-const HISTORY_AGE: &str = "retention.history";
-const HISTORY_REVISIONS: &str = "retention.history_revisions";
 const TICKET_PATTERN: &str = "tickets.pattern";
 const WEIGHT_PREFIX: &str = "rebalance.weight.";
-/// A retention without a unit is in milliseconds. Below one day, its author probably meant days, hours or seconds.
-const PLAUSIBLE_RETENTION_MS_MIN: u64 = 86_400_000;
 
 pub async fn read(client: &Client) -> Result<Config, Failure> {
     Ok(client.get_config(GetConfigRequest {}).await?.message)
@@ -59,21 +56,22 @@ pub(super) fn example_ticket(config: &Config) -> String {
     pattern.map_or_else(|| "mesh-diff".to_owned(), |pattern| pattern.example())
 }
 
-/// Refuses `retention.history: 90`, which would delete nearly the whole audit trail.
-fn check_retention_unit(name: &str, value: &str) -> Result<(), String> {
-    match value.trim().parse() {
-        Ok(number @ 1..PLAUSIBLE_RETENTION_MS_MIN) if name == HISTORY_AGE => Err(format!(
-            "cannot use `{name}: {number}`: without a unit it means {number} ms, and all older history and audit \
-             records would be deleted. Add the unit that you mean: ms, s, m, h or d"
-        )),
-        Ok(_) | Err(_) => Ok(()),
+/// Refuses a duration without its unit. The mesh does so too, but a reader's `mesh diff` cannot ask it for a dry run.
+fn check_unit(config: &Config, name: &str, value: &str) -> Result<(), String> {
+    let duration = known(config).find(|setting| setting.name == name && setting.unit == "ms");
+    match (duration, value.trim().parse::<u64>()) {
+        (Some(setting), Ok(number @ 1..)) => {
+            let why = api_input::duration::ask_for_unit(number, &(setting.min..=setting.max));
+            Err(format!("cannot use `{name}`: {why}"))
+        }
+        _ => Ok(()),
     }
 }
 
 /// Returns a warning if a difference lowers a limit of the history.
 pub(super) fn warn_of_shorter_retention(difference: &Difference) -> Option<String> {
     let Difference { field, before, after } = difference;
-    if field != HISTORY_AGE && field != HISTORY_REVISIONS {
+    if !DELETING_SETTINGS.contains(&field.as_str()) {
         return None;
     }
 
@@ -107,7 +105,7 @@ pub(super) fn plan(
     };
     for (name, entry) in wanted {
         places.insert(name.clone(), entry.place());
-        if let Err(why) = check_retention_unit(name, &entry.value) {
+        if let Err(why) = check_unit(config, name, &entry.value) {
             mistakes.add(entry.place(), why);
         }
         match defaults.get(name) {

@@ -1,6 +1,6 @@
 //! Parses the values of settings.
 
-use api_input::duration::ParseError;
+use api_input::duration::{self, ParseError};
 use statemachine::record::{
     Config, Definition, EXTRA_WEIGHT, SettingUnit, definition, weighted_scorer, weighted_telemetry,
 };
@@ -54,6 +54,8 @@ pub(super) fn check_scorer(name: &str, registered: &[String]) -> Result<(), Erro
 }
 
 /// Parses a setting's value as an integer. Returns `None` for null, which resets it to the default.
+///
+/// Text is a person's, and needs its unit. A number is a program's, in the `unit` with which the API lists the setting.
 pub(super) fn parse_value(name: &str, value: prost_types::Value) -> Result<Option<u64>, Error> {
     use prost_types::value::Kind as Value;
     let invalid = |why: &str| Err(Error::invalid("settings", format!("`{name}`: {why}")));
@@ -76,7 +78,7 @@ pub(super) fn parse_value(name: &str, value: prost_types::Value) -> Result<Optio
             None if setting.unit == SettingUnit::Permille => invalid("write a percentage as text, such as \"0.5%\""),
             None => invalid("a whole number from 0 to 2^53-1 is needed"),
         },
-        Some(Value::StringValue(text)) => match parse_with_unit(setting.unit, text.trim()) {
+        Some(Value::StringValue(text)) => match parse_with_unit(setting, text.trim()) {
             Ok(number) => Ok(Some(number)),
             Err(why) => invalid(&why),
         },
@@ -104,15 +106,20 @@ fn exact_integer(number: f64) -> Option<u64> {
     ((0.0..=EXACT_MAX).contains(&number) && number.fract() == 0.0).then_some(number as u64)
 }
 
-/// Parses a number, with or without its unit.
-fn parse_with_unit(unit: SettingUnit, text: &str) -> Result<u64, String> {
-    if let Ok(number) = text.parse() {
-        return Ok(number);
+/// Parses a number and its unit. The unit may be left out only where the number cannot mean anything else.
+fn parse_with_unit(setting: &Definition, text: &str) -> Result<u64, String> {
+    if let Ok(number) = text.parse::<u64>() {
+        return match (setting.unit, number) {
+            (SettingUnit::Milliseconds, 1..) => Err(duration::ask_for_unit(number, &(setting.min..=setting.max))),
+            (SettingUnit::Permille, 1..) => Err(format!("`{number}` has no unit: write a percentage, such as 0.5%")),
+            _ => Ok(number),
+        };
     }
+
     let escaped: String = text.chars().take(80).flat_map(char::escape_default).collect();
-    match unit {
+    match setting.unit {
         SettingUnit::Milliseconds if text.eq_ignore_ascii_case("off") => Ok(0),
-        SettingUnit::Milliseconds => match api_input::duration::parse(text) {
+        SettingUnit::Milliseconds => match duration::parse(text) {
             Ok(duration) => u64::try_from(duration.as_millis()).map_err(|_| format!("`{escaped}` is too long")),
             Err(ParseError::TooLong(_)) => Err(format!("`{escaped}` is too long")),
             Err(ParseError::Empty | ParseError::NoUnit(_) | ParseError::Malformed(_)) => Err(format!(
@@ -153,11 +160,12 @@ mod tests {
 
     #[test]
     fn permille_is_written_as_a_percentage() {
-        for (text, expected) in [("0.5%", 5), ("0.50 %", 5), ("2%", 20), ("10.0%", 100), ("5", 5)] {
-            assert_eq!(parse_with_unit(SettingUnit::Permille, text), Ok(expected), "{text}");
+        let gain = definition("rebalance.gain").unwrap();
+        for (text, expected) in [("0.5%", 5), ("0.50 %", 5), ("2%", 20), ("10.0%", 100), ("0", 0)] {
+            assert_eq!(parse_with_unit(gain, text), Ok(expected), "{text}");
         }
-        for text in ["0.5", "0.05%", "0.55%", "-1%", "%", "1.x%", "9999999999999999999%"] {
-            parse_with_unit(SettingUnit::Permille, text).unwrap_err();
+        for text in ["5", "0.5", "0.05%", "0.55%", "-1%", "%", "1.x%", "9999999999999999999%"] {
+            parse_with_unit(gain, text).unwrap_err();
         }
     }
 
@@ -186,8 +194,10 @@ mod tests {
             (ms, Value::StringValue("PT1H".into()), Some(Some(3_600_000))),
             (ms, Value::StringValue("Off".into()), Some(Some(0))),
             ("limits.peers", Value::StringValue("off".into()), None),
-            // Numbers without a unit are milliseconds.
-            (ms, Value::StringValue(" 3600 ".into()), Some(Some(3_600))),
+            (ms, Value::StringValue(" 3600 ".into()), None),
+            (ms, Value::StringValue("+3600".into()), None),
+            (ms, Value::StringValue("0".into()), Some(Some(0))),
+            (ms, Value::NumberValue(3_600.0), Some(Some(3_600))),
             (ms, Value::StringValue("1 month".into()), None),
             (ms, Value::StringValue("-1h".into()), None),
             (ms, Value::StringValue("5m3".into()), None),
