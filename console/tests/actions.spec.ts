@@ -114,6 +114,9 @@ test("a setting is checked, changed, reset and rolled back", async ({ page }) =>
   const dialog = await openAction(page, "Change rebalance.hold", { "New value": "1s" });
   await expect(dialog.getByRole("alert")).toContainText("invalid_argument");
   await expect(submitButton(dialog)).toBeDisabled();
+  await dialog.getByLabel("New value").fill("90");
+  await expect(dialog.getByRole("alert")).toContainText("has no unit: write 90m or 90s");
+  await expect(submitButton(dialog)).toBeDisabled();
   await dialog.getByLabel("New value").fill("5m");
   await expect(dialog).toContainText("rebalance.hold: 10 min → 5 min");
   await expect(value).toHaveText("10 min");

@@ -5,8 +5,7 @@ use std::time::Duration;
 use raft::{Error, View};
 use statemachine::{
     CompactHistory, Conditions, Outcome, Request, Revision,
-    plan::retention::{needed_for_pause_ms, oldest_kept},
-    record::Settings,
+    plan::retention::{oldest_kept, oldest_needed},
 };
 use tokio::time::Instant;
 
@@ -84,7 +83,8 @@ fn next_compaction(view: &View) -> Result<Option<CompactHistory>, Error> {
     let to = if has_leftovers {
         floor
     } else {
-        let target = oldest_needed(view, mesh.settings())?;
+        let first_since = |since_ms| view.first_since(since_ms);
+        let target = oldest_needed(mesh, oldest_kept(mesh, mesh.settings(), first_since)?, first_since)?;
         let passed = mesh
             .checkpoints_below(target)
             .skip_while(|checkpoint| checkpoint.revision < floor);
@@ -99,19 +99,4 @@ fn next_compaction(view: &View) -> Result<Option<CompactHistory>, Error> {
         to,
         to_mesh_time_ms: unit.unit.stamp.mesh_time_ms,
     }))
-}
-
-/// The oldest revision that has to be kept: by the settings, for passive clusters, for retries, and for a pause of leases.
-fn oldest_needed(view: &View, settings: &Settings) -> Result<Revision, Error> {
-    let mesh = &view.state().mesh;
-    let target = oldest_kept(mesh, settings, |since_ms| view.first_since(since_ms))?;
-    let now_ms = mesh.stamp().mesh_time_ms;
-    let target = mesh.oldest_hold(now_ms).map_or(target, |(held, _)| target.min(held));
-    if target <= mesh.floor() {
-        return Ok(target);
-    }
-    let retries_ms = settings.idempotency_ulid_ttl_ms.max(settings.idempotency_key_ttl_ms);
-    let free_ms = now_ms.saturating_sub(retries_ms.max(needed_for_pause_ms(mesh)));
-    let in_use = view.first_since(free_ms.saturating_add(1))?;
-    Ok(target.min(Revision(in_use.0.saturating_sub(1))))
 }

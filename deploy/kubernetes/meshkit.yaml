@@ -133,6 +133,10 @@ rules:
     resources: [secrets]
     resourceNames: ["meshkit-ca"]
     verbs: [get, create, patch, update]
+  - apiGroups: [""]
+    resources: [secrets]
+    resourceNames: [meshkit-backup-key]
+    verbs: [get, create, patch, update]
   - apiGroups: [apps]
     resources: [statefulsets]
     resourceNames: [meshkit]
@@ -260,6 +264,7 @@ spec:
             - --cluster=main
             - --every=6h
             - --keep=28
+            - --recipient-file=/run/meshkit-backup-key/backup.pub
             - --state-dir=/run/meshkit-state
             - --metrics=0.0.0.0:9401
           ports:
@@ -267,14 +272,24 @@ spec:
           env:
             - {name: MESH_CONTEXT, value: /run/meshkit/context.toml}
             - {name: MESH_TOKEN_FILE, value: /run/meshkit-token/token}
+            - {name: TMPDIR, value: /scratch}
           volumeMounts:
             - {name: backups, mountPath: /backups}
+            - {name: scratch, mountPath: /scratch}
+            - {name: key, mountPath: /run/meshkit-backup-key}
             - {name: client, mountPath: /run/meshkit}
             - {name: state, mountPath: /run/meshkit-state}
             - {name: token, mountPath: /run/meshkit-token}
       volumes:
         - name: backups
           persistentVolumeClaim: {claimName: meshkit-backups}
+        # A file waits here for its encryption.
+        - name: scratch
+          emptyDir: {}
+        - name: key
+          secret:
+            secretName: meshkit-backup-key
+            items: [{key: backup.pub, path: backup.pub}]
         - name: client
           configMap: {name: meshkit-client}
         - name: state
@@ -314,6 +329,7 @@ spec:
               "overlap": "30d",
               "secret": "meshkit-ca"
             },
+            "backupKeySecret": "meshkit-backup-key",
             "certificates": [
               {
                 "days": 365,
@@ -346,7 +362,7 @@ spec:
                 "secret": "meshkit-node-3"
               }
             ],
-            "checksum": "de6be137b207099700b27ca686a4850d4c39518a42daa7ab67a7d9c6bd7a89c7",
+            "checksum": "58eeb00be9f05fd15f8862c54c4f0385c132628c8bae587118ca6b5d54f98e45",
             "clientNamespaces": [
               "meshkit"
             ],
@@ -419,9 +435,10 @@ metadata:
     app.kubernetes.io/instance: meshkit
     app.kubernetes.io/name: meshkit
   annotations:
-    meshkit/checksum: "de6be137b207099700b27ca686a4850d4c39518a42daa7ab67a7d9c6bd7a89c7"
+    meshkit/checksum: "58eeb00be9f05fd15f8862c54c4f0385c132628c8bae587118ca6b5d54f98e45"
     meshkit/chart: "meshkit"
     meshkit/one-voter-per-machine: "true"
+    meshkit/encrypt-backups: "true"
 spec:
   serviceName: meshkit
   replicas: 3
@@ -447,7 +464,7 @@ spec:
           provider = [
             { grant = [
               { scopes = ["mesh.admin"], subject = "system:serviceaccount:meshkit:meshkit-admin" },
-              { scopes = ["mesh.admin"], subject = "system:serviceaccount:meshkit:meshkit-backup" },
+              { scopes = ["mesh.backup"], subject = "system:serviceaccount:meshkit:meshkit-backup" },
             ], kubernetes = true },
           ]
 

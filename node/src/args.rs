@@ -59,7 +59,7 @@ pub enum Command {
         #[arg(long, value_name = "FILE", value_parser = input_file())]
         config: PathBuf,
     },
-    /// Save and verify a backup on this node's host, and delete the oldest ones. The timer from `setup` runs this.
+    /// Save a backup and archive the audit trail on this node's host. The timer from `setup` runs this.
     Backup(backup::Options),
     /// Restore a backup into the empty data directory of the first node of a new cluster. Without --confirm, only check
     /// the backup and print the plan.

@@ -30,6 +30,8 @@ VALUES = [
     [],
     EVERY_OPTION.split(),
     ["--set", "backup.enabled=false"],
+    ["--set", "backup.encrypt=false"],
+    ["--set", "backup.recipients={age1first,ssh-ed25519 second}"],
     *(["-f", str(EXAMPLES / f"{name}.yaml")] for name in ("services", "us-east", "eu-west", "witness")),
 ]
 # Each wrong value, and a part of its refusal.
@@ -40,6 +42,8 @@ REFUSALS = {
     "cluster=Main": "`cluster: Main`: it is not a valid name",
     "sizes=3": "'sizes' not allowed",
     "backup.every=daily": "it is not a duration",
+    "backup.recipients={key.txt}": "no public key",
+    "backup.recipients={age1x},backup.encrypt=false": "Remove one of the two",
     "services[0].serviceAccounts={shop/orders}": "`services[0].name` is missing",
     "services[0].name=orders": "Set its `serviceAccounts`",
     "services[0].name=orders,services[0].serviceAccounts={orders}": "Write NAMESPACE/NAME",
@@ -119,6 +123,20 @@ class Chart(unittest.TestCase):
         grant = "system:serviceaccount:meshkit:meshkit-controller"
         self.assertNotIn(grant, render())
         self.assertIn(grant, render("--set", "readOnly.count=0"))
+
+    def test_backups_are_encrypted_by_default_and_their_pod_has_only_the_public_key(self) -> None:
+        _, deployment = filter(None, yaml.safe_load_all(render("--show-only=templates/backup.yaml")))
+        pod = deployment["spec"]["template"]["spec"]
+        self.assertIn("--recipient-file=/run/meshkit-backup-key/backup.pub", pod["containers"][0]["args"])
+        (secret,) = (volume["secret"] for volume in pod["volumes"] if "secret" in volume)
+        self.assertEqual([item["key"] for item in secret["items"]], ["backup.pub"])
+        self.assertIn('"backupKeySecret": "meshkit-backup-key"', render())
+
+        for values in ("backup.recipients={age1own}", "backup.encrypt=false", "backup.enabled=false"):
+            with self.subTest(values):
+                text = render("--set", values)
+                self.assertNotIn("meshkit-backup-key", text)
+                self.assertEqual("--recipient=age1own" in text, "recipients" in values)
 
     def test_every_alert_and_dashboard_is_rendered_by_a_tool_that_drops_symbolic_links(self) -> None:
         with tempfile.TemporaryDirectory() as scratch:

@@ -1,5 +1,9 @@
 """Lost volumes, a removed release, and restoring a backup. None of them may lead to a second mesh."""
 
+import base64
+import subprocess
+from pathlib import Path
+
 from installation import NAMESPACE, NODES, WAIT, Release
 from standin.api import stays_true, wait_until
 
@@ -72,17 +76,23 @@ def test_installing_again_founds_no_second_mesh(release: Release) -> None:
     assert_nothing_is_founded(release)
 
 
-def test_scheduled_backup_is_restored(release: Release) -> None:
+def test_scheduled_backup_is_restored(release: Release, tmp_path: Path) -> None:
     release.install(*WAIT, "--set=backup.every=10s", "--set=backup.keep=2")
     pod = release.pod("meshkit-backup")
 
     def backups() -> set[str]:
-        return {name for name in pod.execute("backup", ["ls", "/backups"]).decode().split() if name.endswith(".backup")}
+        return {name for name in pod.execute("backup", ["ls", "/backups"]).decode().split() if name.endswith(".age")}
 
     release.mark("saved")
     epoch, older = int(release.mesh("status")["epoch"]), wait_until("there is a backup", backups)
     wait_until("two newer backups have replaced all others", lambda: len(now := backups()) == 2 and not now & older)
-    backup = pod.execute("backup", ["cat", "/backups/latest"])
+    encrypted = pod.execute("backup", ["cat", "/backups/latest"])
+    assert b".jsonl.gz.age" in pod.execute("backup", ["tar", "-C", "/backups", "-c", "audit"])
+
+    key = tmp_path / "backup.key"
+    stored = release.kubectl("get", "secret", "meshkit-backup-key", "-o", r"jsonpath={.data.backup\.key}")
+    key.write_bytes(base64.b64decode(stored))
+    backup = subprocess.check_output(["age", "--decrypt", "--identity", key], input=encrypted, timeout=60)
     release.mark("lost")
 
     release.uninstall()

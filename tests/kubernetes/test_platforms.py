@@ -62,7 +62,7 @@ def test_draining_three_machines_in_turn_leaves_one_voter_on_each(release: Relea
 
 
 def test_backups_go_on_when_their_volume_is_full_and_publish_their_time(release: Release) -> None:
-    release.install(*WAIT, "--set=backup.every=1s,backup.keep=1000,backup.storage.size=64Ki")
+    release.install(*WAIT, "--set=backup.every=1s,backup.keep=1000,backup.storage.size=256Ki")
     pod = release.pod("meshkit-backup")
     wait_until("the volume is full", lambda: "the volume is full" in pod.logs())
     full_at = time.time()

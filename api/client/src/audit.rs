@@ -17,6 +17,7 @@
 
 mod chain;
 mod export;
+mod merge;
 mod shown;
 mod signature;
 mod timelines;
@@ -30,6 +31,7 @@ use tonic::Code;
 use crate::{Client, Error, Result};
 use chain::{Chain, Fault};
 pub use export::{Export, Range, verify_export};
+pub use merge::Merge;
 pub use signature::Signers;
 use timelines::Timelines;
 
@@ -111,7 +113,7 @@ async fn verify_once(
     let mesh = client.get_status(Default::default()).await?.message.mesh;
     let signers = ca.map(|ca| Signers::new(ca, &mesh)).transpose()?;
     // List the checkpoints first, so that the trail contains all of them.
-    let listed = list_checkpoints(client).await?;
+    let listed = list_checkpoints(client, |_| {}).await?;
     let mut verification = Verification::new(mesh, signers, listed, exported)?;
     let mut cursor = String::new();
     loop {
@@ -141,7 +143,8 @@ async fn verify_once(
     }
 }
 
-async fn list_checkpoints(client: &Client) -> Result<Vec<AuditCheckpoint>> {
+/// Lists the checkpoints. After each page, `select` may remove some of those that were listed so far.
+async fn list_checkpoints(client: &Client, select: impl Fn(&mut Vec<AuditCheckpoint>)) -> Result<Vec<AuditCheckpoint>> {
     let mut all = Vec::new();
     let mut cursor = String::new();
     loop {
@@ -149,6 +152,7 @@ async fn list_checkpoints(client: &Client) -> Result<Vec<AuditCheckpoint>> {
         let page = client.list_audit_checkpoints(request).await?.message;
         let empty = page.items.is_empty();
         all.extend(page.items);
+        select(&mut all);
         if all.len() > CHECKPOINTS_MAX {
             return Err(broken_trail(0, "the number of checkpoints exceeds the limit"));
         }

@@ -5,6 +5,7 @@
 use std::{
     fs::File,
     io::{self, Cursor, ErrorKind, Read},
+    os::unix::fs::FileExt as _,
     path::Path,
     process::{Child, ChildStdout, Command, Stdio},
 };
@@ -12,7 +13,7 @@ use std::{
 /// The first bytes of an encrypted file, in its binary and in its text form.
 const SIGNATURES: [&[u8]; 2] = [b"age-encryption.org/", b"-----BEGIN AGE ENCRYPTED FILE"];
 /// The number of bytes that is enough to find a signature.
-const HEAD_BYTES: u64 = 32;
+const HEAD_BYTES: usize = 32;
 /// The longest error text that is taken from `age`.
 const COMPLAINT_BYTES_MAX: u64 = 4096;
 
@@ -42,24 +43,37 @@ pub fn encrypt(source: File, recipients: &[String]) -> io::Result<impl Read + us
 }
 
 /// Returns the plain content of `source`. An encrypted file needs `identity`, the file of its private key.
+/// A plain file ignores the key, so that one command reads both.
 ///
 /// # Errors
 /// The file is encrypted and there is no key, or `age` cannot be started. Other failures are errors of the reader.
 pub fn plain_content(mut source: File, identity: Option<&Path>) -> io::Result<Box<dyn Read + Send>> {
-    if let Some(identity) = identity {
+    if let Some(identity) = identity
+        && may_be_encrypted(&source)
+    {
         let mut command = Command::new("age");
         command.args(["--decrypt", "--identity"]).arg(identity);
         return Ok(Box::new(AgeOutput::start(command, source)?));
     }
 
     let mut head = Vec::new();
-    source.by_ref().take(HEAD_BYTES).read_to_end(&mut head)?;
-    if SIGNATURES.iter().any(|signature| head.starts_with(signature)) {
+    source.by_ref().take(HEAD_BYTES as u64).read_to_end(&mut head)?;
+    if has_signature(&head) {
         return Err(io::Error::other(
             "it is encrypted with age. Name the file of its private key with --identity",
         ));
     }
     Ok(Box::new(Cursor::new(head).chain(source)))
+}
+
+/// Looks at the start of a file without consuming it. A pipe does not allow that, so it may be encrypted.
+fn may_be_encrypted(file: &File) -> bool {
+    let mut head = [0; HEAD_BYTES];
+    file.read_exact_at(&mut head, 0).is_err() || has_signature(&head)
+}
+
+fn has_signature(head: &[u8]) -> bool {
+    SIGNATURES.iter().any(|signature| head.starts_with(signature))
 }
 
 /// The output of a running `age`. It ends with an error unless the program has succeeded.

@@ -321,7 +321,7 @@ async fn change_of_settings_asks_at_a_terminal_if_it_deletes_history() {
         (&deletes, "n\n", 1, 0),
     ] {
         for (line, method) in [
-            ("config set retention.history=3600", "PatchConfig"),
+            ("config set retention.history=1h", "PatchConfig"),
             ("config rollback 3", "RollbackConfig"),
         ] {
             let node = Fake::default();

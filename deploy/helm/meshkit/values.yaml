@@ -38,8 +38,8 @@ storage:
   size: 10Gi
   className: ""
 
-# The age at which history and audit records are deleted. It applies only when the mesh is founded.
-# Later, use `mesh config set retention.history=…`.
+# The age at which the mesh deletes the history and audit records that the backups have archived.
+# It applies only when the mesh is founded. Later, use `mesh config set retention.history_archived=…`.
 history: 90d
 
 # Services whose pods join with their ServiceAccount. Their namespaces take the keys of `mesh apply`.
@@ -86,6 +86,10 @@ backup:
   # The defaults keep seven days.
   every: 6h
   keep: 28
+  # true: encrypt the backups and the audit archive. null: true, but an installation with plain backups keeps them plain.
+  encrypt: null
+  # Your own public keys of age. Empty: the controller creates a key in the Secret NAME-backup-key.
+  recipients: []
   storage:
     size: 20Gi
     className: ""

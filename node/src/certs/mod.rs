@@ -5,6 +5,7 @@
 //! whose public key is configured on the nodes. This module never uses the network or a running node.
 
 pub mod authority;
+pub mod backup_key;
 pub mod files;
 pub mod identity;
 pub mod issue;

@@ -3,6 +3,7 @@
 //! Only `args` and `program` import this module.
 
 pub mod backup;
+mod backup_job;
 pub mod certs;
 mod context;
 pub mod dev;

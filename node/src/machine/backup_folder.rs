@@ -1,4 +1,6 @@
 //! A folder of backups. Each is named after its time, and the link `latest` leads to the newest.
+//!
+//! The subfolder `audit` is the archive of the audit trail. Nothing in it is ever deleted.
 
 use std::fs;
 use std::io;
@@ -12,6 +14,10 @@ use super::folders;
 const LATEST: &str = "latest";
 /// The name of a backup until it is verified.
 const UNVERIFIED: &str = "unverified";
+/// The folder of the audit archive.
+const ARCHIVE: &str = "audit";
+/// The file in that folder whose time says when the archive was last brought up to date.
+const ARCHIVE_CHECKED: &str = "checked";
 /// The forms of a backup's name, plain and encrypted.
 const NAME_FORMS: [&str; 2] = ["00000000T000000Z.backup", "00000000T000000Z.backup.age"];
 
@@ -24,6 +30,27 @@ impl BackupFolder<'_> {
     #[must_use]
     pub fn saved_at(self) -> Option<SystemTime> {
         fs::metadata(self.0.join(LATEST)).ok()?.modified().ok()
+    }
+
+    /// Returns the time up to which the folder has both a backup and the audit archive. A failure of either stops it.
+    #[must_use]
+    pub fn complete_at(self) -> Option<SystemTime> {
+        let checked = fs::metadata(self.archive().join(ARCHIVE_CHECKED)).ok()?;
+        Some(self.saved_at()?.min(checked.modified().ok()?))
+    }
+
+    /// Returns the folder of the audit archive.
+    #[must_use]
+    pub fn archive(self) -> PathBuf {
+        self.0.join(ARCHIVE)
+    }
+
+    /// Records that the archive is up to date.
+    ///
+    /// # Errors
+    /// The folder cannot be changed.
+    pub fn mark_archived(self) -> io::Result<()> {
+        fs::File::create(self.archive().join(ARCHIVE_CHECKED)).map(drop)
     }
 
     /// Returns the file to which the next backup is written.

@@ -156,7 +156,7 @@ impl Node {
             cluster: identity.cluster.clone(),
             timeline: random_timeline(&mut *rng),
             settings: Settings {
-                history_ms: config.retention.initial_history_ms,
+                history_archived_ms: config.retention.initial_history_ms,
                 ..Settings::default()
             }
             .overrides(),

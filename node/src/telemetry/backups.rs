@@ -22,7 +22,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 struct BackupMetrics {
     interval_s: u64,
-    /// The time of the newest backup, in seconds since 1970. It is 0 if there is none.
+    /// The time of the newest backup whose audit records were archived, in seconds since 1970. It is 0 if there is none.
     saved_s: Arc<AtomicU64>,
 }
 
@@ -49,7 +49,7 @@ pub fn register(backup: &Backup, registry: &mut Registry) {
 /// Keeps `saved_s` current, until the registry is dropped.
 fn watch(directory: &Path, saved_s: &Weak<AtomicU64>) {
     while let Some(saved_s) = saved_s.upgrade() {
-        let saved = BackupFolder(directory).saved_at().unwrap_or(UNIX_EPOCH);
+        let saved = BackupFolder(directory).complete_at().unwrap_or(UNIX_EPOCH);
         let seconds = saved.duration_since(UNIX_EPOCH).unwrap_or_default().as_secs();
         saved_s.store(seconds, Ordering::Relaxed);
         thread::sleep(CHECK_INTERVAL);

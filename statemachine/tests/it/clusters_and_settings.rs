@@ -194,7 +194,7 @@ fn one_invalid_setting_rejects_the_whole_change() {
 }
 
 mod history {
-    use meshkit_statemachine::{CheckpointAudit, CompactHistory, MeshId};
+    use meshkit_statemachine::{CheckpointAudit, CompactArchivedHistory, CompactHistory, MeshId};
 
     use super::*;
 
@@ -243,6 +243,24 @@ mod history {
             1,
             "only the one that anchors the rest"
         );
+    }
+
+    #[test]
+    fn archived_history_goes_only_at_the_age_that_the_setting_names() {
+        const HOUR_MS: u64 = 3_600_000;
+        let mut world = signed();
+        let Command::CompactHistory(compaction) = compact(&world, 5) else {
+            unreachable!();
+        };
+        let command = Command::from(CompactArchivedHistory { compaction });
+        world.now_ms += HOUR_MS;
+
+        for (kept_ms, expected) in [(0, 1), (2 * HOUR_MS, 1), (HOUR_MS, 4)] {
+            let setting = set(&[("retention.history_archived", kept_ms)], &[]);
+            world.run(setting).unwrap();
+            world.run(command.clone()).unwrap();
+            assert_eq!(floor(&world), expected, "kept for {kept_ms} ms");
+        }
     }
 
     #[test]

@@ -15,6 +15,7 @@ fn mode(path: &Path) -> u32 {
 }
 
 #[test]
+#[cfg_attr(missing = "age", ignore = "needs age")]
 fn printed_steps_start_three_nodes_that_the_context_can_use() {
     let site = Site::new();
     let printed = site.run(&format!(
@@ -44,6 +45,7 @@ fn printed_steps_start_three_nodes_that_the_context_can_use() {
 }
 
 #[test]
+#[cfg_attr(missing = "age", ignore = "needs age")]
 fn second_region_of_a_new_or_a_running_mesh_takes_over_by_itself() {
     let more = ["127.0.0.21", "127.0.0.22", "127.0.0.23", "127.0.0.30"];
     let regions = format!("--passive west={} --witness {}", more[..3].join(","), more[3]);
@@ -123,6 +125,10 @@ fn five_hosts_get_valid_private_folders_that_are_never_overwritten() {
         let listen = if node > 3 { "[::]:7401" } else { "0.0.0.0:7401" };
         assert!(site.read(&format!("{folder}/node.toml")).contains(listen));
     }
+    assert!(
+        printed.contains("KEEP A SECOND COPY OF operator/backup.key"),
+        "{printed}"
+    );
     assert_eq!(mode(&out), 0o700);
     for folder in names_in(&out).iter().map(|name| out.join(name)) {
         assert_eq!(mode(&folder), 0o700);

@@ -242,7 +242,7 @@ fn history_that_fills_the_disk_is_forecast_and_compaction_returns_its_space() {
     ]);
     let mesh = Mesh::start(Options { nodes: 1, ..small }).unwrap();
     let run = |line: &str| mesh.mesh(line.split(' ')).ok().unwrap().stdout;
-    assert!(run("config get retention.history").contains("90d"));
+    assert!(run("config get retention.history_archived").contains("90d"));
     run("config set retention.idempotency_key=1m --yes");
     write_large_history(&mesh);
     wait_until(SOON, "a forecast", || {

@@ -1,5 +1,6 @@
 //! Data directories, backups and disk faults.
 
+mod audit_archive;
 mod backup;
 mod bit_flips;
 mod compaction;

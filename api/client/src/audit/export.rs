@@ -4,7 +4,7 @@
 //!
 //! - `export`: once, first.
 //! - `record`: one per revision, in order and without gaps, with its canonical bytes.
-//! - `checkpoint`: one per signed checkpoint in the range.
+//! - `checkpoint`: one per signed checkpoint in the range. Of very many, some are left out.
 //! - `end`: once, last, so that a truncated file is detected.
 
 use std::io::{self, BufRead, Read as _};
@@ -14,7 +14,9 @@ use proto::v1::{AuditCheckpoint, AuditRecord, ListAuditRecordsRequest};
 use serde::{Deserialize, Serialize};
 use statemachine::codec::Format;
 
-use super::{PAGE, Report, Signers, Verification, broken_trail, chain::Chain, fault_error, list_checkpoints};
+use super::{
+    CHECKPOINTS_MAX, PAGE, Report, Signers, Verification, broken_trail, chain::Chain, fault_error, list_checkpoints,
+};
 use crate::{Client, Error, Result};
 
 /// Maximum length of a line. A revision is at most 1 MiB, and its JSON a small multiple of that.
@@ -77,10 +79,16 @@ impl Export {
     /// # Errors
     /// The error of a call.
     pub async fn begin(client: &Client, range: Range) -> Result<Self> {
+        let oldest = range.after_revision;
+        let select = move |listed: &mut Vec<AuditCheckpoint>| {
+            listed.retain(|checkpoint| checkpoint.revision >= oldest);
+            thin_out(listed);
+        };
+
         Ok(Self {
             mesh: client.get_status(Default::default()).await?.message.mesh,
             // List the checkpoints first, so that the records include all of them.
-            checkpoints: list_checkpoints(client).await?,
+            checkpoints: list_checkpoints(client, select).await?,
             client: client.clone(),
             range,
             cursor: String::new(),
@@ -114,13 +122,12 @@ impl Export {
         match self.next {
             ExportStep::Head => {
                 self.next = ExportStep::Records;
-                let (format, mesh) = (Format::AuditExport.version(1).into(), self.mesh.clone());
-                encode_frame(&Frame::Export { format, mesh }).map(Some)
+                first_line(&self.mesh).map(Some)
             }
             ExportStep::Records => self.next_page().await.map(Some),
             ExportStep::Checkpoints => {
                 self.next = ExportStep::Done;
-                self.final_lines().map(Some)
+                final_lines(&self.chain, &self.checkpoints).map(Some)
             }
             ExportStep::Done => Ok(None),
         }
@@ -155,32 +162,62 @@ impl Export {
         }
         Ok(lines)
     }
+}
 
-    fn final_lines(&mut self) -> Result<String> {
-        if self.chain.is_empty() {
-            return Err(Error::local(
-                "not_found",
-                tonic::Code::NotFound,
-                "the trail has no record in this range",
-                "`mesh audit list --oldest-first --limit 1` shows where it begins",
-            ));
+/// Drops every second checkpoint if there are too many. The first and the last one stay, so the records are still
+/// anchored and signed: each signature covers the whole chain before it.
+pub(super) fn thin_out(checkpoints: &mut Vec<AuditCheckpoint>) {
+    if checkpoints.len() > CHECKPOINTS_MAX {
+        let last = checkpoints.pop();
+        *checkpoints = std::mem::take(checkpoints).into_iter().step_by(2).chain(last).collect();
+    }
+}
+
+pub(super) fn first_line(mesh: &str) -> Result<String> {
+    encode_frame(&Frame::Export {
+        format: Format::AuditExport.version(1).into(),
+        mesh: mesh.to_owned(),
+    })
+}
+
+/// Returns the lines that follow the records of `chain`.
+pub(super) fn final_lines(chain: &Chain, checkpoints: &[AuditCheckpoint]) -> Result<String> {
+    if chain.is_empty() {
+        return Err(Error::local(
+            "not_found",
+            tonic::Code::NotFound,
+            "the trail has no record in this range",
+            "`mesh audit list --oldest-first --limit 1` shows where it begins",
+        ));
+    }
+
+    let (first, last) = (chain.first_revision(), chain.last_revision());
+    let mut lines = String::new();
+    for checkpoint in checkpoints {
+        // A checkpoint directly before the first record anchors the chain.
+        if (first.saturating_sub(1)..=last).contains(&checkpoint.revision) {
+            write_line(CHECKPOINT, checkpoint, &mut lines)?;
         }
-        let (first, last) = self.revisions();
-        let mut lines = String::new();
-        for checkpoint in &self.checkpoints {
-            // A checkpoint directly before the first record anchors the chain.
-            if (first.saturating_sub(1)..=last).contains(&checkpoint.revision) {
-                write_line(CHECKPOINT, checkpoint, &mut lines)?;
-            }
-        }
-        let end = Frame::End {
-            records: self.chain.len(),
-            first_revision: first,
-            last_revision: last,
-            head: self.chain.head(),
-        };
-        lines.push_str(&encode_frame(&end)?);
-        Ok(lines)
+    }
+
+    let end = Frame::End {
+        records: chain.len(),
+        first_revision: first,
+        last_revision: last,
+        head: chain.head(),
+    };
+    lines.push_str(&encode_frame(&end)?);
+    Ok(lines)
+}
+
+/// Refuses an export whose lines only a later release can read.
+pub(super) fn check_format(format: u64) -> Result<()> {
+    match Format::AuditExport.check(format) {
+        Ok(_) => Ok(()),
+        Err(error) => Err(Error::invalid(
+            error.to_string(),
+            "verify with the `mesh` of that release",
+        )),
     }
 }
 
@@ -201,8 +238,7 @@ pub fn verify_export<R: BufRead>(
         }
         match line {
             Line::Frame(Frame::Export { format, mesh: found }) if mesh.is_none() => {
-                let known = Format::AuditExport.check(format);
-                known.map_err(|error| Error::invalid(error.to_string(), "verify with the `mesh` of that release"))?;
+                check_format(format)?;
                 mesh = Some(found);
             }
             Line::Frame(Frame::Export { .. }) => return Err(not_an_export("it has two headers")),
@@ -247,7 +283,7 @@ pub fn verify_export<R: BufRead>(
 }
 
 /// A line of an export.
-enum Line<'a> {
+pub(super) enum Line<'a> {
     Frame(Frame),
     Record(&'a str),
     Checkpoint(&'a str),
@@ -257,40 +293,50 @@ fn for_each_line<R: BufRead>(
     open: impl Fn() -> io::Result<R>,
     mut visit: impl FnMut(Line<'_>) -> Result<()>,
 ) -> Result<()> {
-    let unreadable = |error: io::Error| not_an_export(&format!("it cannot be read: {error}"));
-    let mut file = open().map_err(unreadable)?;
+    let mut file = open().map_err(|error| unreadable(&error))?;
     let mut text = String::new();
-    loop {
-        text.clear();
-        let read = file
-            .by_ref()
-            .take(LINE_BYTES_MAX)
-            .read_line(&mut text)
-            .map_err(unreadable)?;
-        if read == 0 {
-            return Ok(());
-        }
-        // Editors add a byte order mark, carriage returns, trailing blanks and empty lines.
-        let trimmed = text.strip_prefix('\u{feff}').unwrap_or(&text).trim_ascii_end();
-        if trimmed.is_empty() {
-            continue;
-        }
-        if !text.ends_with('\n') {
-            return Err(broken_trail(0, "the file ends in the middle of a line: it was cut off"));
-        }
-        let inside = |head: &str| trimmed.strip_prefix(head)?.strip_suffix('}');
-        visit(match (inside(RECORD), inside(CHECKPOINT)) {
-            (Some(record), _) => Line::Record(record),
-            (None, Some(checkpoint)) => Line::Checkpoint(checkpoint),
-            (None, None) => {
-                let frame = serde_json::from_str(trimmed);
-                Line::Frame(frame.map_err(|error| not_an_export(&error.to_string()))?)
-            }
-        })?;
+    while let Some(line) = read_line(&mut file, &mut text)? {
+        visit(line)?;
     }
+    Ok(())
 }
 
-fn parse_message<M: prost::Message + prost::Name + Default>(text: &str) -> Result<M> {
+/// Reads the next line that is not empty into `text`. Returns `None` at the end of the file.
+pub(super) fn read_line<'a>(file: &mut impl BufRead, text: &'a mut String) -> Result<Option<Line<'a>>> {
+    text.clear();
+    while trim(text).is_empty() {
+        text.clear();
+        let read = file.by_ref().take(LINE_BYTES_MAX).read_line(text);
+        if read.map_err(|error| unreadable(&error))? == 0 {
+            return Ok(None);
+        }
+    }
+    if !text.ends_with('\n') {
+        return Err(broken_trail(0, "the file ends in the middle of a line: it was cut off"));
+    }
+
+    let trimmed = trim(text);
+    let inside = |head: &str| trimmed.strip_prefix(head)?.strip_suffix('}');
+    Ok(Some(match (inside(RECORD), inside(CHECKPOINT)) {
+        (Some(record), _) => Line::Record(record),
+        (None, Some(checkpoint)) => Line::Checkpoint(checkpoint),
+        (None, None) => {
+            let frame = serde_json::from_str(trimmed);
+            Line::Frame(frame.map_err(|error| not_an_export(&error.to_string()))?)
+        }
+    }))
+}
+
+/// Removes the byte order mark, carriage returns and trailing blanks that editors add.
+fn trim(line: &str) -> &str {
+    line.strip_prefix('\u{feff}').unwrap_or(line).trim_ascii_end()
+}
+
+fn unreadable(error: &io::Error) -> Error {
+    not_an_export(&format!("it cannot be read: {error}"))
+}
+
+pub(super) fn parse_message<M: prost::Message + prost::Name + Default>(text: &str) -> Result<M> {
     proto::json::from_slice(text.as_bytes()).map_err(|error| not_an_export(&error.to_string()))
 }
 
@@ -316,7 +362,7 @@ fn write_error(why: &str) -> Error {
     )
 }
 
-fn not_an_export(why: &str) -> Error {
+pub(super) fn not_an_export(why: &str) -> Error {
     Error::invalid(
         format!("the file is not an audit trail export: {why}"),
         "give a file that `mesh audit export` wrote; an export from a newer release needs the `mesh` of that release",

@@ -6,7 +6,7 @@ use statemachine::{Hash, PeerId, ServiceId};
 use super::{limited::LimitedScope, rule_id::RuleId};
 use crate::{Error, error::FormerCredential};
 
-/// The scope that only saves backups. No RPC needs it, because `mesh.admin` allows them too.
+/// The scope that only saves backups and archives the audit trail. No RPC needs it, because `mesh.admin` allows both too.
 pub(crate) const BACKUP_SCOPE: &str = "mesh.backup";
 
 /// A caller's authentication method.

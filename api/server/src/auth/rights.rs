@@ -35,23 +35,35 @@ const SERVICE_ACTIONS: [&str; 9] = [
     "auth.actions",
 ];
 
-/// Actions of other scopes that `mesh.backup` includes.
-const BACKUP_ACTIONS: [&str; 3] = ["backup.save", "auth.can-i", "auth.actions"];
+/// Actions of other scopes that `mesh.backup` includes: saving a backup, and archiving the audit trail.
+const BACKUP_ACTIONS: [&str; 7] = [
+    "backup.save",
+    "status.get",
+    "audit.list",
+    "audit.checkpoints",
+    "history.compact_archived",
+    "auth.can-i",
+    "auth.actions",
+];
 
 impl Principal {
     /// Returns true if the caller may call the method, at least for its own records.
     pub(crate) fn may_call(&self, method: &Method) -> bool {
         let action = method.action.as_str();
-        self.has_scope(method.scope)
+        self.reaches_mesh(method)
             || self.peer.is_some() && PEER_ACTIONS.contains(&action)
             || self.own_service().is_some() && SERVICE_ACTIONS.contains(&action)
-            || self.has_backup_scope && BACKUP_ACTIONS.contains(&action)
             || self.is_limited_for(method)
+    }
+
+    /// Returns true if the caller may call the method for all records of the mesh.
+    pub(crate) fn reaches_mesh(&self, method: &Method) -> bool {
+        self.has_scope(method.scope) || self.has_backup_scope && BACKUP_ACTIONS.contains(&method.action.as_str())
     }
 
     /// Returns true if a limited scope allows the method, and no unlimited one does.
     pub(crate) fn is_limited_for(&self, method: &Method) -> bool {
-        !self.has_scope(method.scope) && self.limits_for(method).next().is_some()
+        !self.reaches_mesh(method) && self.limits_for(method).next().is_some()
     }
 
     /// Returns true if the caller holds a limited scope, or one that includes it.
@@ -77,7 +89,7 @@ impl Principal {
 
     /// Returns the records that a call of the method reaches.
     pub(crate) fn reach(&self, method: &Method) -> Reach {
-        if self.has_scope(method.scope) {
+        if self.reaches_mesh(method) {
             return Reach::MESH;
         }
         let mut limits = Vec::from_iter(self.limits_for(method).cloned());

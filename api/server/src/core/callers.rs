@@ -184,7 +184,7 @@ impl Core {
 
     /// Refuses a limited caller that asks for the hashed bytes of audit records, which cannot be filtered.
     pub(crate) fn check_may_read_canonical(&self, call: &Call, is_asked: bool) -> Result<(), Error> {
-        match is_asked {
+        match is_asked && !call.principal.reaches_mesh(call.method) {
             true => call
                 .principal
                 .require(call.method.scope)

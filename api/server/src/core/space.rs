@@ -17,6 +17,7 @@ const RESCUING: &[&str] = &[
     "config.set",
     "credentials.revoke",
     "history.compact",
+    "history.compact_archived",
     "leader.transfer",
     "members.add",
     "members.invite",

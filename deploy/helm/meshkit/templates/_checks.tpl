@@ -16,6 +16,14 @@
 {{- include "meshkit.checkDuration" (list "history" $v.history) }}
 {{- include "meshkit.checkDuration" (list "backup.every" $v.backup.every) }}
 {{- include "meshkit.checkDuration" (list "certificates.authority.overlap" $v.certificates.authority.overlap) }}
+{{- range $v.backup.recipients }}
+  {{- if not (regexMatch "^(age1|ssh-)" .) }}
+    {{- fail "cannot use `backup.recipients`: one is no public key. Give keys that begin with age1 or ssh-, as `age-keygen -y FILE` prints them" }}
+  {{- end }}
+  {{- if eq (include "meshkit.encryptBackups" $) "false" }}
+    {{- fail "cannot use `backup.recipients`: `backup.encrypt` is false. Remove one of the two" }}
+  {{- end }}
+{{- end }}
 {{- include "meshkit.checkAccess" $v }}
 {{- include "meshkit.checkCertificates" $v }}
 {{- with $v.regions.apiHost }}

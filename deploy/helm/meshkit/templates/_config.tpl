@@ -54,7 +54,7 @@
 {{- $grants := list }}
 {{- range $own }}
   {{- $subject := printf "system:serviceaccount:%s:%s-%s" $.Release.Namespace (include "meshkit.name" $) . }}
-  {{- $grants = append $grants (dict "subject" $subject "scopes" (list "mesh.admin")) }}
+  {{- $grants = append $grants (dict "subject" $subject "scopes" (list (ternary "mesh.backup" "mesh.admin" (eq . "backup")))) }}
 {{- end }}
 {{- range $service := .Values.services }}
   {{- range .serviceAccounts }}
@@ -130,5 +130,6 @@
 {{- if and $v.regions.passives (not $v.regions.follow) }}
   {{- $_ := set $settings "regions" (pick $v.regions "passives" "witness") }}
 {{- end }}
+{{- with include "meshkit.backupKeySecret" . }}{{ $_ := set $settings "backupKeySecret" . }}{{ end }}
 {{- toPrettyJson $settings }}
 {{- end }}

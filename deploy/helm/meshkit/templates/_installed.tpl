@@ -61,3 +61,20 @@
 {{- else }}true
 {{- end }}
 {{- end }}
+
+{{/* Prints "true" or "false". Without the value, an installation keeps its rule, because its operator may have no copy of a key. */}}
+{{- define "meshkit.encryptBackups" -}}
+{{- $installed := include "meshkit.installed" . | fromJson }}
+{{- if kindIs "bool" .Values.backup.encrypt }}{{ .Values.backup.encrypt }}
+{{- else if and $installed (not .Values.backup.recipients) }}{{ get $installed.metadata.annotations "meshkit/encrypt-backups" | default "false" }}
+{{- else }}true
+{{- end }}
+{{- end }}
+
+{{/* The name of the Secret in which the controller creates the key of the backups. Empty if they need none. */}}
+{{- define "meshkit.backupKeySecret" -}}
+{{- $hasBackups := and .Values.backup.enabled (not .Values.regions.witnessOnly) }}
+{{- if and $hasBackups (not .Values.backup.recipients) (eq (include "meshkit.encryptBackups" .) "true") }}
+  {{- include "meshkit.name" . }}-backup-key
+{{- end }}
+{{- end }}

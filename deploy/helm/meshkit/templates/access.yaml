@@ -44,6 +44,12 @@ rules:
     resourceNames: [{{ include "meshkit.authoritySecret" . | quote }}]
     verbs: {{ ternary $write "[get]" (empty .Values.certificates.authority.secret) }}
   {{- end }}
+  {{- with include "meshkit.backupKeySecret" . }}
+  - apiGroups: [""]
+    resources: [secrets]
+    resourceNames: [{{ . }}]
+    verbs: {{ $write }}
+  {{- end }}
   {{- if $pods }}
   - apiGroups: [apps]
     resources: [statefulsets]

@@ -1,4 +1,5 @@
 {{- if and .Values.backup.enabled (not .Values.regions.witnessOnly) }}
+{{- $keySecret := include "meshkit.backupKeySecret" . }}
 {{- $name := include "meshkit.name" . -}}
 apiVersion: v1
 kind: PersistentVolumeClaim
@@ -44,6 +45,12 @@ spec:
             - --cluster={{ .Values.cluster }}
             - --every={{ .Values.backup.every }}
             - --keep={{ int .Values.backup.keep }}
+            {{- range .Values.backup.recipients }}
+            - {{ print "--recipient=" . | quote }}
+            {{- end }}
+            {{- if $keySecret }}
+            - --recipient-file=/run/meshkit-backup-key/backup.pub
+            {{- end }}
             - --state-dir=/run/meshkit-state
             - --metrics={{ include "meshkit.anyAddress" . }}:9401
           ports:
@@ -51,14 +58,28 @@ spec:
           env:
             - {name: MESH_CONTEXT, value: /run/meshkit/context.toml}
             - {name: MESH_TOKEN_FILE, value: /run/meshkit-token/token}
+            - {name: TMPDIR, value: /scratch}
           volumeMounts:
             - {name: backups, mountPath: /backups}
+            - {name: scratch, mountPath: /scratch}
+            {{- if $keySecret }}
+            - {name: key, mountPath: /run/meshkit-backup-key}
+            {{- end }}
             - {name: client, mountPath: /run/meshkit}
             - {name: state, mountPath: /run/meshkit-state}
             - {name: token, mountPath: /run/meshkit-token}
       volumes:
         - name: backups
           persistentVolumeClaim: {claimName: {{ $name }}-backups}
+        # A file waits here for its encryption.
+        - name: scratch
+          emptyDir: {}
+        {{- with $keySecret }}
+        - name: key
+          secret:
+            secretName: {{ . }}
+            items: [{key: backup.pub, path: backup.pub}]
+        {{- end }}
         - name: client
           configMap: {name: {{ $name }}-client}
         {{- include "meshkit.loopVolumes" . | nindent 8 }}

@@ -8,6 +8,7 @@ metadata:
     meshkit/checksum: {{ include "meshkit.statefulSetSpec" . | sha256sum | quote }}
     meshkit/chart: {{ quote .Chart.Name }}
     meshkit/one-voter-per-machine: {{ include "meshkit.oneVoterPerMachine" . | quote }}
+    meshkit/encrypt-backups: {{ include "meshkit.encryptBackups" . | quote }}
 spec:
   {{- include "meshkit.statefulSetSpec" . | nindent 2 | replace "\n  \n" "\n\n" }}
 ---

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::progress::{Progress, set_ready};
 use super::rollout::{self, Pod, PodObserver};
 use super::settings::{RegionSettings, Settings};
-use super::{certificates, founding, read_only};
+use super::{backup_secret, certificates, founding, read_only};
 use crate::certs::files::{self, Secrecy};
 use crate::commands::mesh;
 use crate::commands::paths::input_file;
@@ -83,8 +83,15 @@ impl Controller {
                 .unwrap_or("no two voters share a machine"),
         );
         let certificates = certificates::maintain(&self.api, &self.settings).await;
+        let backup_key = match &self.settings.backup_key_secret {
+            Some(name) => backup_secret::maintain(&self.api, name).await,
+            None => Ok(()),
+        };
         let nodes = self.maintain_nodes(&pods).await;
-        let left: Vec<_> = [certificates, nodes].into_iter().filter_map(Result::err).collect();
+        let left: Vec<_> = [certificates, backup_key, nodes]
+            .into_iter()
+            .filter_map(Result::err)
+            .collect();
         if left.is_empty() { Ok(()) } else { Err(left.join("\n")) }
     }
 

@@ -5,6 +5,7 @@
 
 mod authority;
 mod backup;
+mod backup_secret;
 mod certificates;
 mod control;
 mod founding;
@@ -30,7 +31,7 @@ enum Verb {
     Prepare(founding::Options),
     /// Renew the certificates, replace outdated nodes one at a time, and manage namespaces and read-only nodes.
     Control(control::Options),
-    /// Save and verify backups at an interval, and delete the oldest.
+    /// Save and verify backups at an interval, delete the oldest, and archive the audit trail.
     Backup(backup::Options),
 }
 

@@ -30,6 +30,8 @@ pub struct Settings {
     /// The read-only nodes, if the controller has the right to add and remove them.
     pub read_only: Option<ReadOnlySettings>,
     pub regions: Option<RegionSettings>,
+    /// The Secret in which the controller creates the key of the backups, if they need one.
+    pub backup_key_secret: Option<String>,
 }
 
 #[derive(Debug, Deserialize)]

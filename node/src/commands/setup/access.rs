@@ -3,9 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::Options;
 use super::plan::Plan;
+use super::{BACKUP_KEY, Options};
 use crate::certs::authority::{self, Authority};
+use crate::certs::backup_key;
 use crate::certs::files::{self, Secrecy};
 use crate::certs::token::{self, Claims};
 use crate::commands::context;
@@ -53,7 +54,7 @@ impl Access {
         }
     }
 
-    /// Writes the key that signs tokens, and a context with an administrator's token.
+    /// Writes the keys of the tokens and of the backups, and a context with an administrator's token.
     fn create(ca: Authority, operator: &Path, options: &Options, plan: &Plan) -> Result<Self, Failure> {
         let new = token::new_key()?;
         let old = options.for_restore.as_deref();
@@ -82,7 +83,7 @@ impl Access {
             backup: Backup {
                 directory: Some(BACKUP_DIR.into()),
                 token_file: Some(BACKUP_TOKEN.into()),
-                recipients: Texts(options.encrypt_backups_to.clone()),
+                recipients: Texts(write_backup_key(operator, options)?),
                 ..Backup::default()
             },
             files: vec![
@@ -144,6 +145,27 @@ fn write_keys(
     files::write(&operator.join(public_name), &public, Secrecy::Public, false)?;
     files::write(&operator.join(private_name), &private, Secrecy::Secret, false)?;
     Ok(public)
+}
+
+/// Returns the public keys of the backups. Unless the operator has given some, it writes the private key.
+///
+/// A restore keeps the old key, so that one key reads all backups and the whole audit archive.
+fn write_backup_key(operator: &Path, options: &Options) -> Result<Vec<String>, Failure> {
+    let private = match options.old_backup_key() {
+        Some(old) => files::read(&old)?,
+        None if options.encrypt_backups_to.is_empty() => backup_key::create()?.private.into_bytes(),
+        None => return Ok(options.encrypt_backups_to.clone()),
+    };
+    files::write(&operator.join(BACKUP_KEY), &private, Secrecy::Secret, false)?;
+
+    if !options.encrypt_backups_to.is_empty() {
+        return Ok(options.encrypt_backups_to.clone());
+    }
+    let public = backup_key::public_key_of(&String::from_utf8_lossy(&private)).ok_or_else(|| {
+        let why = format!("cannot use --for-restore: its {BACKUP_KEY} has no key of age. Use another copy of the file");
+        Failure::new(Exit::Config, why)
+    })?;
+    Ok(vec![public])
 }
 
 /// Returns a token for the subject `role`, with the scope of that name.

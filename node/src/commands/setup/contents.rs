@@ -27,7 +27,7 @@ const INSTALL_SCRIPT: &str = include_str!("../../../../deploy/systemd/install.sh
 
 /// A folder below the unit's state directory can be moved aside, even if that is a mount point.
 const DATA_DIR: &str = "/var/lib/meshkit/data";
-/// The history that the mesh keeps. Without a limit, it would fill the disks.
+/// The age at which the mesh deletes history that the backups have archived. Without a limit, it would fill the disks.
 const HISTORY_MS: u64 = 90 * 86_400_000;
 
 /// Writes all folders into `root`. Returns the expiry of the nodes' certificates, in seconds since 1970.

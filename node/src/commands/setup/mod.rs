@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! <out>/host-<host>/  node.toml, node.crt, node.key, ca.crt, jwt.pub, backup.jwt, the systemd units, install.sh
-//! <out>/operator/     context.toml, admin.jwt, ca.crt, ca.key, jwt.pub, jwt.key, regions.yaml
+//! <out>/operator/     context.toml, admin.jwt, ca.crt, ca.key, jwt.pub, jwt.key, backup.key, regions.yaml
 //! ```
 //!
 //! It uses no network. It writes into a temporary folder and renames that, so `<out>` is complete or absent.
@@ -30,6 +30,8 @@ use crate::machine::folders;
 
 /// The name of the operator's folder.
 const OPERATOR: &str = "operator";
+/// The private key of the backups, in that folder.
+const BACKUP_KEY: &str = "backup.key";
 
 /// Arguments of `meshkit-node setup`.
 #[derive(Debug, Args)]
@@ -57,7 +59,7 @@ pub struct Options {
     #[arg(long, value_name = "DIR", value_parser = output_path())]
     #[arg(requires = "cluster", conflicts_with_all = ["existing", "passive"])]
     for_restore: Option<PathBuf>,
-    /// Encrypt the hosts' backups to this public key of age; repeatable.
+    /// Encrypt the hosts' backups to this public key of age, instead of to operator/backup.key; repeatable.
     #[arg(long, value_name = "KEY", conflicts_with = "existing")]
     encrypt_backups_to: Vec<String>,
     /// The mesh's id. It cannot be changed later.
@@ -119,6 +121,12 @@ pub fn run(options: &Options) -> Result<(), Failure> {
 }
 
 impl Options {
+    /// Returns the file of the key that decrypts the lost mesh's backups, if the folder of --for-restore has it.
+    fn old_backup_key(&self) -> Option<PathBuf> {
+        let file = self.for_restore.as_ref()?.join(BACKUP_KEY);
+        file.exists().then_some(file)
+    }
+
     fn load_ca(&self) -> Result<Option<Authority>, Failure> {
         let (Some(file), Some(key)) = (&self.ca, &self.ca_key) else {
             return Ok(None);

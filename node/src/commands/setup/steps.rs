@@ -6,7 +6,7 @@ use api_input::validity;
 
 use super::host::Host;
 use super::plan::Plan;
-use super::{OPERATOR, Options};
+use super::{BACKUP_KEY, OPERATOR, Options};
 use crate::commands::printing::shell_word;
 
 const NEXT_COMMAND: &str = "\n     ";
@@ -27,7 +27,7 @@ pub fn text(out: &Path, options: &Options, plan: &Plan, expiry_s: u64) -> String
         "\
 Wrote the files of mesh {mesh} to {folder}. These steps remain:
 
-1. Install MeshKit on each host. Open port {api_port} (TCP and UDP) to clients and between all hosts,
+1. Install MeshKit and age on each host. Open port {api_port} (TCP and UDP) to clients and between all hosts,
    and port {raft_port} (TCP) between the hosts of a cluster.
 
 2. {start}
@@ -48,7 +48,7 @@ fn start_step(folder: &str, options: &Options, plan: &Plan) -> String {
             commands.push(if node != 1 || !cluster.is_new {
                 install_command(host, "")
             } else if options.for_restore.is_some() {
-                restore_command(host, &cluster.id)
+                restore_command(host, &cluster.id, options)
             } else {
                 install_command(host, " --init")
             });
@@ -126,7 +126,16 @@ fn last_step(options: &Options, plan: &Plan) -> String {
         Some(_) => "Back up the folder operator. jwt.key in it issues credentials, so keep it off the hosts.",
         None => "Back up the folder operator. ca.key and jwt.key in it issue credentials, so keep them off the hosts.",
     });
-    lines.push("Each host saves backups of the mesh in /var/backups/meshkit. Copy them to another site regularly.");
+    lines.push("Each host saves backups and the audit archive in /var/backups/meshkit. Copy them to another site.");
+    lines.push(match options.encrypt_backups_to.is_empty() {
+        true => "KEEP A SECOND COPY OF operator/backup.key: without it, no backup and no archived record can be read.",
+        false => "They are encrypted to the keys that you gave. Without a private key, none of them can be read.",
+    });
+    if options.for_restore.is_some() && options.old_backup_key().is_none() {
+        lines.push(
+            "The old folder has no backup.key. If mesh.backup is encrypted, decrypt it with `age` before step 2.",
+        );
+    }
     lines.extend(warning_about_old_credentials(options));
     lines.join("\n   ")
 }
@@ -150,17 +159,23 @@ fn install_command(host: &Host, flags: &str) -> String {
     copy_and_install(host, &folder, flags)
 }
 
-fn restore_command(host: &Host, cluster: &str) -> String {
-    let files = format!("{} mesh.backup", host.folder());
-    copy_and_install(host, &files, &format!(" --restore mesh.backup --confirm {cluster}"))
+fn restore_command(host: &Host, cluster: &str, options: &Options) -> String {
+    let mut files = format!("{} mesh.backup", host.folder());
+    let mut flags = format!(" --restore mesh.backup --confirm {cluster}");
+    if options.old_backup_key().is_some() {
+        files.push_str(&format!(" {OPERATOR}/{BACKUP_KEY}"));
+        flags.push_str(&format!(" --identity {BACKUP_KEY}"));
+    }
+    copy_and_install(host, &files, &flags)
 }
 
 /// Returns the command that copies `files` to the host, runs its `install.sh` with `flags`, and deletes the copies.
 fn copy_and_install(host: &Host, files: &str, flags: &str) -> String {
     let home = shell_word(format!("{}:", host.bracketed()));
     let script = format!("{}/install.sh{flags}", host.folder());
+    let copies = files.replace(&format!("{OPERATOR}/"), "");
     format!(
-        "scp -r {files} {home} && ssh -t {} 'sudo sh {script} && rm -r {files}'",
+        "scp -r {files} {home} && ssh -t {} 'sudo sh {script} && rm -r {copies}'",
         host.plain()
     )
 }

@@ -47,8 +47,8 @@ section! {
 section! {
     /// The history of a new mesh, and the schedule of the audit trail's signed checkpoints.
     pub struct Retention {
-        /// The setting `retention.history` that a new mesh starts with. 0 keeps all history. An existing mesh ignores
-        /// this key: use `mesh config set` there.
+        /// The setting `retention.history_archived` that a new mesh starts with. 0 keeps all history. An existing mesh
+        /// ignores this key: use `mesh config set` there.
         initial_history_ms: u64 = 0_u64 => within(0, 315_360_000_000);
         /// Number of audit records after which the leader signs a checkpoint.
         audit_checkpoint_records: u64 = 1_000_u64 => within(1, 1_000_000);
@@ -61,7 +61,7 @@ section! {
     /// The backups that `meshkit-node backup` saves on this host. That command reads these keys each time it runs. The
     /// node only reports the newest backup's time in its metrics.
     pub struct Backup {
-        /// The directory of the backups. If unset, the host saves none.
+        /// The directory of the backups, with the audit archive in `audit`. If unset, the host saves none.
         directory: Option<PathBuf> = None;
         /// The file of a token with the scope `mesh.backup`. Required with `directory`.
         token_file: Option<PathBuf> = None;

@@ -12,6 +12,8 @@ use statemachine::record::Settings;
 const DAY_MS: u64 = 86_400_000;
 /// The growth rate is the average of this period, which includes a weekend.
 const WINDOW_MS: u64 = 7 * DAY_MS;
+/// If history outlives `retention.history_archived` by more than this, no job archives it, and that limit has no effect.
+const ARCHIVE_DELAY_MS_MAX: u64 = 8 * DAY_MS;
 
 /// The size and growth of a node's history.
 #[derive(Clone, Copy, Debug)]
@@ -19,6 +21,8 @@ struct Growth {
     bytes: u64,
     revisions: u64,
     bytes_per_day: u64,
+    /// The age of the oldest revision.
+    age_ms: u64,
 }
 
 impl Growth {
@@ -32,15 +36,20 @@ impl Growth {
             revisions: view.position().revision.next().0.saturating_sub(oldest.0),
             // A young history counts as a day old, so that its first burst is not taken for a rate.
             bytes_per_day: scale(recent, DAY_MS, age_ms.clamp(DAY_MS, WINDOW_MS)),
+            age_ms,
         })
     }
 
     /// Returns the time until the history has grown by `room` bytes, or `None` if the retention stops it before.
     fn time_to_fill(self, room: u64, settings: &Settings) -> Option<Duration> {
-        let by_age = (settings.history_ms > 0).then(|| scale(self.bytes_per_day, settings.history_ms, DAY_MS));
+        let by_age = |kept_ms| (kept_ms > 0).then(|| scale(self.bytes_per_day, kept_ms, DAY_MS));
+        let is_archived = self.age_ms <= settings.history_archived_ms + ARCHIVE_DELAY_MS_MAX;
+        let by_archive = by_age(settings.history_archived_ms).filter(|_| is_archived);
         let kept = settings.history_revisions;
         let by_count = (kept > 0).then(|| scale(self.bytes, kept, self.revisions));
-        let mut limits = by_age.into_iter().chain(by_count);
+        let mut limits = [by_age(settings.history_ms), by_archive, by_count]
+            .into_iter()
+            .flatten();
         let fits = limits.any(|bytes| bytes <= self.bytes.saturating_add(room));
         (self.bytes_per_day > 0 && !fits).then(|| Duration::from_millis(scale(room, DAY_MS, self.bytes_per_day)))
     }
@@ -95,6 +104,7 @@ mod tests {
             bytes: 1_000,
             revisions: 100,
             bytes_per_day: 50,
+            age_ms: 20 * DAY_MS,
         };
         let days = |growth: Growth, history_days: u64, history_revisions| {
             let settings = Settings {
@@ -113,5 +123,24 @@ mod tests {
             ..growth
         };
         assert_eq!(days(idle, 0, 0), None);
+    }
+
+    #[test]
+    fn limit_of_archived_history_counts_only_while_it_takes_effect() {
+        let settings = Settings {
+            history_archived_ms: 10 * DAY_MS,
+            ..Settings::default()
+        };
+        let fills = |age_days: u64| {
+            let growth = Growth {
+                bytes: 1_000,
+                revisions: 100,
+                bytes_per_day: 50,
+                age_ms: age_days * DAY_MS,
+            };
+            growth.time_to_fill(500, &settings).is_some()
+        };
+        assert!(!fills(11));
+        assert!(fills(20));
     }
 }

@@ -1,6 +1,7 @@
 //! Commands for the mesh as a whole: its creation, settings, history, feature level and nodes.
 
 mod change_nodes;
+mod compact_archived_history;
 mod compact_history;
 mod create_secret;
 mod finalize_upgrade;

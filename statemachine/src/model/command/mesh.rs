@@ -131,6 +131,16 @@ pub struct CompactHistory {
     pub to_mesh_time_ms: u64,
 }
 
+/// Discards history that the caller has archived, if it is as old as `retention.history_archived` says. Otherwise it
+/// changes nothing.
+///
+/// The mesh stores nothing about archives, so it never relies on one that may have been lost since.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CompactArchivedHistory {
+    /// The compaction, whose `to` is in the archive.
+    pub compaction: CompactHistory,
+}
+
 /// Records the leader's signature over the chain at a revision. Apply checks only that the signed hash matches the
 /// chain. Readers verify the signature.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -300,6 +300,10 @@ settings! {
         auto_failover_loss: "replication.auto_failover_loss", Count, 100 in 0..=1_000_000_000,
             "The most revisions of the active cluster's last report that an automatic failover may cut off.";
     }
+    level 7 {
+        history_archived_ms: "retention.history_archived", Milliseconds, 0 in 0..=315_360_000_000,
+            "The age at which history and audit are deleted once an archive has them, in mesh time; 0 keeps them.";
+    }
 }
 
 /// Non-default values of settings, by name.

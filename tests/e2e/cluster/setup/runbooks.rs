@@ -150,7 +150,10 @@ impl Operator {
     /// Waits until the metrics of host `a` give the time of its latest backup, or 0.
     fn wait_for_reported_backup(&mut self) {
         let latest = self.site.on_host(&address('a'), BACKUP_DIR).join("latest");
-        let saved_s = latest.metadata().map_or(0, |file| file.mtime());
+        self.wait_for_reported_time(latest.metadata().map_or(0, |file| file.mtime()));
+    }
+
+    fn wait_for_reported_time(&mut self, saved_s: i64) {
         let scrape = "curl -s --cacert operator/ca.crt --oauth2-bearer $(cat operator/admin.jwt) \
                       https://a.example.com:7401/metrics";
         let metrics = self.wait_for(scrape, &format!("\nmeshkit_backup_saved_seconds {saved_s}\n"));
@@ -202,7 +205,7 @@ impl Operator {
 }
 
 #[test]
-#[cfg_attr(missing = "mounts", ignore = "needs mounts")]
+#[cfg_attr(any(missing = "mounts", missing = "age"), ignore = "needs age")]
 fn timer_saves_and_prunes_backups_with_a_token_that_can_do_nothing_else() {
     let mut operator = Operator::with_mesh();
     operator.wait_for_reported_backup();
@@ -212,7 +215,11 @@ fn timer_saves_and_prunes_backups_with_a_token_that_can_do_nothing_else() {
     assert_eq!(operator.run(&timer), "", "no backup is due");
     operator.wait_for_reported_backup();
     let trail = operator.run("mesh audit list --actor backup -o name");
-    assert_eq!(trail.lines().count(), 1, "one backup, and no refused call: {trail}");
+    assert_eq!(
+        trail.lines().count(),
+        2,
+        "a backup, an archive, and no refusal: {trail}"
+    );
 
     // The newest backup becomes seven hours old, and has 28 predecessors.
     operator.run(&format!(
@@ -225,13 +232,13 @@ fn timer_saves_and_prunes_backups_with_a_token_that_can_do_nothing_else() {
     assert_eq!(operator.backups(), before);
     assert!(operator.run(&timer).contains("saved and verified"));
     let after = operator.backups();
-    assert!(after.len() == 28 + 1 && !after.contains(&before[0]), "{after:?}");
+    assert!(after.len() == 28 + 2 && !after.contains(&before[0]), "{after:?}");
 
     let token = "--token-file host-a.example.com/backup.jwt";
     for call in [
-        "status",
         "peers list",
-        "audit list",
+        "history compact --keep 1h --yes",
+        "config set retention.history_archived=1ms",
         "namespaces create carts --shards 1",
     ] {
         let refused = operator.attempt(&format!("mesh {call} {token}"));
@@ -241,44 +248,91 @@ fn timer_saves_and_prunes_backups_with_a_token_that_can_do_nothing_else() {
     // Root saves one by hand, and replaces the token. The unit's user can read both.
     operator.play(BACKUPS, "The timer");
     let latest = format!("{}/latest", operator.site.on_host(&address('a'), BACKUP_DIR).display());
-    operator.run(&format!("runuser -u meshkit -- mesh backup verify {latest}"));
+    operator.run(&format!(
+        "runuser -u meshkit -- cat {latest} | mesh backup verify - --identity operator/backup.key"
+    ));
     operator.run(&timer.replace(" --if-due", ""));
 }
 
 #[test]
-#[cfg_attr(missing = "mounts", ignore = "needs mounts")]
+#[cfg_attr(any(missing = "mounts", missing = "age"), ignore = "needs age")]
 fn host_without_backups_gets_the_timer() {
     let mut operator = Operator::with_mesh();
     operator.run(&format!(
-        "ssh a.example.com 'sed -i -E \"/^(.backup|directory|token_file)/d\" /etc/meshkit/node.toml && rmdir \
+        "ssh a.example.com 'sed -i -E \"/^(.backup|directory|token_file|recipients)/d\" /etc/meshkit/node.toml && rmdir \
          /{BACKUP_DIR} && sudo systemctl restart meshkit-node'"
     ));
     let timer = operator.timer_command();
     operator.assert_fails(&timer, 2, "no `backup.directory`");
 
     operator.play(BACKUPS, "Add the timer to a host");
-    operator.wait_for(&timer, "saved and verified");
+    operator.wait_for(&timer, ".backup.age");
     operator.wait_for_reported_backup();
 }
 
 #[test]
 #[cfg_attr(any(missing = "mounts", missing = "age"), ignore = "needs age")]
+fn audit_records_outlive_failures_of_the_archive_old_backups_and_the_mesh() {
+    let mut operator = Operator::with_mesh();
+    let kept = operator.run("mesh export");
+    assert!(kept.contains("retention.history_archived: 90d") && !kept.contains("retention.history:"));
+
+    // The alert sees a failed archive, and the timer repeats only that step.
+    let timer = format!("MESHKIT_BACKUP__KEEP=1 {}", operator.timer_command());
+    operator.run(&format!("ssh a.example.com 'touch /{BACKUP_DIR}/audit'"));
+    operator.assert_fails(&timer, 1, "mesh audit archive");
+    operator.wait_for_reported_time(0);
+    operator.run(&format!("ssh a.example.com 'rm /{BACKUP_DIR}/audit'"));
+    let repeated = operator.run(&timer);
+    assert!(repeated.starts_with("archived the audit trail"), "{repeated}");
+    operator.wait_for_reported_backup();
+
+    operator.run("mesh namespaces create carts --shards 1");
+    operator.wait_for("mesh audit verify", "signed through");
+    operator.run(&timer.replace(" --if-due", ""));
+    operator.play(BACKUPS, "Copy them away");
+    operator.lose("abc");
+
+    let without_key = "mesh audit export all.jsonl --archive audit";
+    operator.assert_fails(without_key, 2, "it is encrypted with age");
+    let report = operator.play(BACKUPS, "The audit archive");
+    assert!(report.contains("at the mesh's beginning") && report.contains("signed through"));
+    operator.run("grep -q namespace/orders last-year.jsonl && grep -q namespace/carts last-year.jsonl");
+}
+
+#[test]
+#[cfg_attr(any(missing = "mounts", missing = "age"), ignore = "needs age")]
+fn host_with_plain_backups_gets_a_key() {
+    let mut operator = Operator::with_mesh();
+    operator.run("rm operator/backup.key && ssh a.example.com 'sed -i /^recipients/d /etc/meshkit/node.toml'");
+    let save = operator.timer_command().replace(" --if-due", "");
+    assert!(operator.run(&save).contains(".backup\n"));
+
+    operator.play(BACKUPS, "Encrypt an older mesh");
+    assert!(operator.run(&save).contains(".backup.age\n"));
+    operator.play(BACKUPS, "Copy them away");
+    operator.play(BACKUPS, "The audit archive");
+}
+
+#[test]
+#[cfg_attr(any(missing = "mounts", missing = "age"), ignore = "needs age")]
 fn encrypted_backups_are_verified_and_restored_only_with_their_key() {
-    let mut operator = Operator::new();
-    let steps = commands_under(BACKUPS, "Encrypt them");
-    operator.run(&steps[0]);
-    let printed = operator.run(&steps[1]);
-    operator.install(&printed);
-    operator.run("cp ../backup-key.txt . && age-keygen --output other-key.txt");
-    for step in &steps[2..] {
-        operator.run(step);
-    }
+    let mut operator = Operator::with_mesh();
+    operator.run("age-keygen --output other-key.txt");
 
     operator.run(&operator.timer_command());
     let backups = operator.backups();
-    assert!(backups.len() == 2 && backups[0].ends_with(".backup.age"), "{backups:?}");
+    assert!(backups.len() == 3 && backups[0].ends_with(".backup.age"), "{backups:?}");
     operator.play(BACKUPS, "Copy them away");
-    operator.run("mesh backup verify - --identity backup-key.txt < mesh.backup");
+    operator.run(&commands_under(BACKUPS, "The key")[0]);
+    operator.run("mesh backup verify - --identity operator/backup.key < mesh.backup");
+
+    let own = operator.run(&format!(
+        "{SETUP} --encrypt-backups-to $(age-keygen -y other-key.txt) --out own"
+    ));
+    assert!(own.contains("the keys that you gave"), "{own}");
+    operator.run("grep -q $(age-keygen -y other-key.txt) own/host-a.example.com/node.toml");
+    operator.run("test ! -e own/operator/backup.key");
 
     operator.lose("abc");
     let printed = operator.run(
@@ -296,23 +350,22 @@ fn encrypted_backups_are_verified_and_restored_only_with_their_key() {
             "no identity",
         );
         operator.assert_fails(
-            &format!("{reader} cut.backup --identity backup-key.txt"),
+            &format!("{reader} cut.backup --identity operator/backup.key"),
             2,
             "age: error",
         );
     }
 
-    // Only root can read the key on the host.
-    operator.run("cp mesh.backup new/ && scp backup-key.txt d.example.com:");
-    let printed = printed.replace("--confirm second", "--confirm second --identity backup-key.txt");
+    operator.run("cp mesh.backup new/ && cmp operator/backup.key new/operator/backup.key");
     for step in printed.lines().filter_map(|line| line.strip_prefix("     ")) {
         operator.run(step);
     }
     operator.run("mesh namespaces get orders");
+    assert_eq!(names_in(&operator.site.on_host(&address('d'), "home")), [""; 0]);
 }
 
 #[test]
-#[cfg_attr(missing = "mounts", ignore = "needs mounts")]
+#[cfg_attr(any(missing = "mounts", missing = "age"), ignore = "needs age")]
 fn old_tokens_and_the_old_ca_work_after_a_restore_on_new_hosts() {
     let mut operator = Operator::with_mesh();
     operator.run(&operator.timer_command());
@@ -329,7 +382,7 @@ fn old_tokens_and_the_old_ca_work_after_a_restore_on_new_hosts() {
 }
 
 #[test]
-#[cfg_attr(missing = "mounts", ignore = "needs mounts")]
+#[cfg_attr(any(missing = "mounts", missing = "age"), ignore = "needs age")]
 fn restore_needs_neither_private_key() {
     let mut operator = Operator::with_mesh();
     operator.wait_for("mesh audit verify", "signed through");
@@ -341,7 +394,7 @@ fn restore_needs_neither_private_key() {
 }
 
 #[test]
-#[cfg_attr(missing = "mounts", ignore = "needs mounts")]
+#[cfg_attr(any(missing = "mounts", missing = "age"), ignore = "needs age")]
 fn survivor_recovers_and_the_cluster_grows_again() {
     let mut operator = Operator::with_mesh();
     operator.run("export HOST=b.example.com");
@@ -353,7 +406,7 @@ fn survivor_recovers_and_the_cluster_grows_again() {
 }
 
 #[test]
-#[cfg_attr(missing = "mounts", ignore = "needs mounts")]
+#[cfg_attr(any(missing = "mounts", missing = "age"), ignore = "needs age")]
 fn survivor_recovers_at_a_new_address_and_without_the_key_of_the_ca() {
     let mut operator = Operator::with_mesh();
     operator.run("export HOST=b.example.com");

@@ -484,6 +484,15 @@ fn settings() -> Vec<Row> {
             ),
         ),
         command(
+            "CompactArchivedHistory",
+            |world| {
+                let oldest = world.make("admin", "ListAuditRecords", json!({ "limit": 1 })).ok();
+                let record = &oldest.json["items"][0];
+                of_mesh(world, json!({ "revision": record["revision"], "hash": record["hash"] }))
+            },
+            Rule::None("it deletes nothing that a rule would forbid"),
+        ),
+        command(
             "FinalizeUpgrade",
             // Finalizes to the current level, because there is no higher one.
             |world| {

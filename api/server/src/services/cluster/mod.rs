@@ -1,6 +1,7 @@
 //! `ClusterService`
 
 mod alarms;
+mod archived;
 mod changes;
 mod cluster_trail;
 mod levels;
@@ -124,6 +125,13 @@ impl ClusterService for Api {
         request: Request<v1::CompactHistoryRequest>,
     ) -> Result<Response<v1::Compaction>, Status> {
         self.compact(request).await
+    }
+
+    async fn compact_archived_history(
+        &self,
+        request: Request<v1::CompactArchivedHistoryRequest>,
+    ) -> Result<Response<v1::Compaction>, Status> {
+        self.compact_archived(request).await
     }
 
     async fn get_upgrade(&self, request: Request<v1::GetUpgradeRequest>) -> Result<Response<v1::Upgrade>, Status> {
