@@ -23,7 +23,7 @@ from folder_recipe_clients import PASSWORD, Browser, CallError, GiteaUser, User,
 from folder_recipe_kills import cut_power, kill_git, kill_gitea, kill_gunicorn_worker
 from recipe_fleet import Deployment, code_block
 from recipe_history import Crash, Write, violations
-from stores import BUCKET, CREDENTIALS, run_databases
+from stores import BUCKET, CREDENTIALS, dir_in, run_databases
 from users import UNPRIVILEGED
 
 # The faults strike the first tenant's machine.
@@ -94,7 +94,7 @@ class Trial:
         def find() -> tuple[Agent, Path] | None:
             owner = self.fleet.locate(tenant).owner
             for agent in self.fleet.agents:
-                folder = self._disks[agent.name] / f"folders/{self._service.name}/{tenant}.0/dir"
+                folder = dir_in(self._disks[agent.name] / "folders" / self._service.name, tenant)
                 if agent.name == owner and folder.exists():
                     return agent, folder
             return None

@@ -17,7 +17,7 @@ from typing import Any
 import pytest
 from agents import HERE, HOST, Agent, Reply, Service, free_port, request
 from devmesh import PATIENCE, PROGRAMS, wait_for
-from meshkit import v1
+from meshkit import key_hash, v1
 from store_front import Front
 
 BUCKET = "sites"
@@ -101,6 +101,11 @@ def make_database(path: Path, *texts: str, padding: int = 0) -> Path:
     return path
 
 
+def dir_in(folders: Path, key: str) -> Path:
+    """Returns the `{dir}` that a key has among the folders of a machine, without waking it."""
+    return folders / f"{key_hash(key):016x}.0/dir"
+
+
 class Sites:
     """A service of `sqlite_service.py`. Each agent has a disk of its own, and its own front for the store."""
 
@@ -130,6 +135,10 @@ class Sites:
     def folders(self, name: str) -> Path:
         """Returns the place of the keys' folders on a machine."""
         return self.disk(name) / "folders" / self.service.name
+
+    def dir_on(self, name: str, key: str = "k") -> Path:
+        """Returns a key's `{dir}` on a machine, without waking the key."""
+        return dir_in(self.folders(name), key)
 
     def launch(
         self,

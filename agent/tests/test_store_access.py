@@ -142,5 +142,15 @@ def test_store_in_a_folder_and_the_local_folders_are_private(local_sites: Sites,
 
     assert local_sites.objects("keys/k/**/*")
     assert open_to_others(local_sites.store_folder) == []
-    assert (local_sites.folders("a") / "k.0/dir/photo").exists()
+    assert (local_sites.dir_on("a") / "photo").exists()
     assert [path for path in open_to_others(local_sites.disk("a")) if "folders" in path.parts] == []
+
+
+def test_arguments_of_a_keys_process_do_not_show_the_key(local_sites: Sites) -> None:
+    """Every user of the machine can read them, and a key may be a session's cookie."""
+    agent, key = local_sites.start_owner("a"), os.urandom(12).hex()
+    upload(agent, "photo", b"pixels", key)
+
+    process = process_of(agent, key)
+    assert key.encode() not in Path(f"/proc/{process['pid']}/cmdline").read_bytes()
+    assert Path(process["folder"]) == local_sites.dir_on("a", key)

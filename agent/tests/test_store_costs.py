@@ -60,7 +60,7 @@ def test_kept_folder_is_not_served_after_another_machine_has_written(local_sites
     first, second = local_sites.start_owner("a"), local_sites.start("b")
     write(first, "one")
     local_sites.move(second)
-    assert (local_sites.folders("a") / "k.0/dir/data.db").exists()
+    assert (local_sites.dir_on("a") / "data.db").exists()
     write(second, "two")
 
     local_sites.move(first)
@@ -93,7 +93,7 @@ def test_kept_folder_is_not_served_after_a_change_on_the_disk(local_sites: Sites
     if restarts:
         assert agent.stop() == 0
     for key, change in CHANGES.items():
-        change(local_sites.folders("a") / f"{key}.0/dir")
+        change(local_sites.dir_on("a", key))
     if restarts:
         agent = local_sites.start_owner("a", "--idle", "500ms", habit="late")
 

@@ -91,7 +91,7 @@ def test_large_write_behind_a_slow_uplink_is_uploaded_once_while_other_keys_are_
     front.uplink_bytes_per_s = 300_000
     with ThreadPoolExecutor(1) as client:
         uploading = client.submit(upload, agent, "film", film)
-        wait_for(lambda: (sites.folders("a") / "k.0/dir/film").exists())
+        wait_for(lambda: (sites.dir_on("a") / "film").exists())
         while not uploading.done():
             write(agent, str(served), key="other")
             served += 1
@@ -103,21 +103,37 @@ def test_large_write_behind_a_slow_uplink_is_uploaded_once_while_other_keys_are_
     assert (sites.stored_folder() / "film").read_bytes() == film
 
 
-def test_agent_uploads_at_most_eight_large_objects_at_once(sites: Sites) -> None:
+def test_agent_uploads_at_most_eight_large_objects_at_once_and_sends_them_again_if_they_hang(sites: Sites) -> None:
     agent, front = sites.start_owner("a", "--hold", "60s"), sites.fronts["a"]
     keys = KEYS[:3]
-    traps = [front.trap("PUT keys/[^/]*/data/") for _ in range(9)]
+    front.faulty_calls, front.fault = "PUT keys/[^/]*/data/", "hangs"
+
+    def large_objects() -> set[str]:
+        return {call.summary for call in front.seen(front.faulty_calls)}
+
     with ThreadPoolExecutor(len(keys)) as clients:
         uploads = [clients.submit(upload, agent, "film", os.urandom(6_000_000), key) for key in keys]
-        traps[7].wait()
+        wait_for(lambda: len(large_objects()) >= 8)
         write(agent, "small", key="other")
         front.wait_for_look_at_orders()
-        assert not traps[8].caught.is_set()
+        assert len(large_objects()) == 8
 
-        for trap in traps:
-            trap.release()
+        # The calls that hang now stay so.
+        front.fault, returned_at = "", time.monotonic()
         for one in uploads:
             one.result()
+        assert time.monotonic() - returned_at < SERVED_WITHIN_S
+
+
+def test_upload_that_hangs_while_the_store_responds_does_not_fail_its_request(sites: Sites) -> None:
+    agent, film = sites.start_owner("a"), os.urandom(3_000_000)
+    write(agent, "first")
+    trap = sites.fronts["a"].trap("PUT keys/k/data/")
+
+    upload(agent, "film", film)
+    assert trap.caught.is_set()
+    assert not trap.took_effect.is_set()
+    assert (sites.stored_folder() / "film").read_bytes() == film
 
 
 def test_agent_starts_while_its_store_is_away(sites: Sites) -> None:

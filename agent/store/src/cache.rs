@@ -1,13 +1,16 @@
 //! The folders on this machine: those of the awake keys, and a bounded number of sleeping ones. Everything here blocks.
 //!
 //! ```text
-//! KEY.N/          a *slot*, which its user keeps locked. N is 0, unless another process has that one
-//! KEY.N/dir/      `{dir}`
-//! KEY.N/tree      while the key sleeps: the state of `dir`, with its hashes and stamps
-//! KEY.N/note      while the key sleeps: the piece that has this state. Without it, the slot is rubbish
+//! HASH.N/         a *slot*, which its user keeps locked. N is 0, unless another process has that one
+//! HASH.N/dir/     `{dir}`
+//! HASH.N/tree     while the key sleeps: the state of `dir`, with its hashes and stamps
+//! HASH.N/note     while the key sleeps: the key, and the piece that has this state. Without it, the slot is rubbish
 //! unsaved/KEY/    a folder whose last changes could not be stored
 //! .trash-NONCE/   a folder that is being removed
 //! ```
+//!
+//! A slot is named by its key's hash, because every user of the machine can see `{dir}` among a process's arguments, and a
+//! key may be a secret. A key's process gets only `{dir}`, so all of the agent's own files lie beside that.
 //!
 //! The agents of one namespace on one machine share these, so a folder outlasts a deploy.
 
@@ -65,6 +68,8 @@ pub(crate) struct Sleeper {
 
 #[derive(Serialize, Deserialize)]
 struct Note {
+    /// Two keys may have one hash.
+    key: String,
     piece: String,
     chain_pieces: u64,
     chain_bytes: u64,
@@ -103,7 +108,7 @@ impl Cache {
                 sleepers.insert(path, sleeper);
             } else if is_trash(&path) {
                 remove(&path);
-            } else if key_of_slot(&path).is_some() {
+            } else if is_slot(&path) {
                 self.remove_slot_if(&path, |sleeper| sleeper.is_none());
             }
         }
@@ -180,7 +185,7 @@ impl Cache {
     /// Locks a slot for a run.
     pub fn take(self: &Arc<Self>, key: &KeyName) -> Result<Slot> {
         for number in 0..SLOTS_OF_KEY_MAX {
-            let path = self.root.join(format!("{}.{number}", key.segment()));
+            let path = self.root.join(format!("{}.{number}", key.hash_text()));
             create_private(&path).on_disk("create", &path)?;
             if let Some(lock) = lock(&path).on_disk("lock", &path)? {
                 self.sleepers.lock().remove(&path);
@@ -221,8 +226,9 @@ fn is_trash(path: &Path) -> bool {
     name.as_encoded_bytes().starts_with(TRASH.as_bytes())
 }
 
-fn key_of_slot(path: &Path) -> Option<KeyName> {
-    KeyName::parse(path.file_name()?.to_str()?.rsplit_once('.')?.0)
+fn is_slot(path: &Path) -> bool {
+    let hash = path.file_stem().unwrap_or_default().as_encoded_bytes();
+    hash.len() == 16 && hash.iter().all(u8::is_ascii_hexdigit)
 }
 
 fn read_note(slot: &Path) -> Option<Note> {
@@ -233,7 +239,7 @@ impl Sleeper {
     fn read(path: &Path) -> Option<Self> {
         let note = read_note(path)?;
         Some(Self {
-            key: key_of_slot(path)?,
+            key: KeyName::parse(&note.key)?,
             piece: PieceName::parse(&note.piece)?,
             path: path.to_owned(),
             bytes: note.bytes,
@@ -268,7 +274,9 @@ fn remove(path: &Path) {
     if let Err(error) = fs::remove_dir_all(path)
         && path.exists()
     {
-        tracing::warn!(path = %path.display(), %error, "cannot remove a folder");
+        // The folder's own name may be that of a secret key.
+        let parent = path.parent().unwrap_or(Path::new(""));
+        tracing::warn!(parent = %parent.display(), %error, "cannot remove a folder");
     }
 }
 
@@ -310,7 +318,7 @@ impl Slot {
 
     /// Returns the state in which the folder was kept. A folder whose state cannot be read is fetched anew.
     pub fn kept(&self) -> Option<Kept> {
-        let note = read_note(&self.path)?;
+        let note = read_note(&self.path).filter(|note| note.key == self.key.segment())?;
         let payload = unseal(&note.piece, &fs::read(self.path.join(TREE)).ok()?).ok()?;
         let mut reader = Reader::default();
         reader.apply(payload, Audience::Cache).ok()?;
@@ -356,6 +364,7 @@ impl Slot {
         let mut bytes = 0;
         walk(&self.path, |_, found| bytes += found.blocks() * 512);
         let note = Note {
+            key: self.key.segment().to_owned(),
             piece,
             chain_pieces: chain.pieces,
             chain_bytes: chain.bytes,
@@ -366,7 +375,7 @@ impl Slot {
         fs::write(self.path.join(NOTE), serde_json::to_vec(&note)?)
     }
 
-    /// Moves the folder to where a person can find it. Each key keeps only its last such folder.
+    /// Moves `{dir}` into the folder of unsaved ones, and returns that folder. Each key keeps only its last one there.
     pub fn set_aside(&self) -> io::Result<PathBuf> {
         let unsaved = self.cache.root.join(UNSAVED);
         create_private(&unsaved)?;
@@ -374,7 +383,7 @@ impl Slot {
         let path = unsaved.join(self.key.segment());
         fs::rename(self.dir(), &path)?;
         File::open(&path)?.set_modified(SystemTime::now())?;
-        Ok(path)
+        Ok(unsaved)
     }
 }
 

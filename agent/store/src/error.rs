@@ -2,7 +2,7 @@
 
 use std::{fmt::Display, io, path::Path, time::SystemTime};
 
-use crate::layout::{Pack, Place};
+use crate::layout::{Pack, Place, moment_text};
 
 /// The result of this crate's functions.
 pub type Result<T, E = Error> = std::result::Result<T, E>;
@@ -101,10 +101,10 @@ impl Error {
     }
 
     pub(crate) fn with_last_good_moment(self, moment: SystemTime) -> Self {
-        let text = jiff::Timestamp::try_from(moment).unwrap_or_default();
+        let text = moment_text(moment);
         Self {
-            detail: format!("{}. Its last good moment is {text:.3}", self.detail),
-            hint: format!("bring the object back, or run `mesh databases restore KEY --at {text:.3}`"),
+            detail: format!("{}. Its last good moment is {text}", self.detail),
+            hint: format!("bring the object back, or run `mesh databases restore KEY --at {text}`"),
             last_good_moment: Some(moment),
             ..self
         }

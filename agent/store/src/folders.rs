@@ -1,6 +1,12 @@
 //! The interface for an agent: its store, and the beginning of each run of a key.
 
-use std::{collections::BTreeSet, fs, path::PathBuf, sync::Arc, time::Duration};
+use std::{
+    collections::BTreeSet,
+    fs,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
 use parking_lot::{Mutex, RwLock};
 use tokio::{sync::Notify, time::Instant};
@@ -241,19 +247,14 @@ impl Folders {
             folder: Arc::new(RwLock::new(folder)),
             slot,
         };
-        let expected = Vec::from_iter(
-            self.expected
-                .iter()
-                .map(|file| local.slot.dir().join(file.parent().as_path())),
-        );
+        let dir = local.slot.dir();
+        let expected = self.expected.clone();
         let prepare = move |folder: &mut Folder| {
             // A new folder gets its watches before a process can open anything in it.
             if folder.has_news() {
                 folder.is_unchanged()?;
             }
-            expected
-                .iter()
-                .try_for_each(|path| fs::create_dir_all(path).on_disk("create", path))
+            expected.iter().try_for_each(|file| create_parents(&dir, file))
         };
         local.with(prepare).await?;
         Ok(local)
@@ -293,4 +294,18 @@ impl Folders {
     pub(crate) fn folder_in(&self, slot: &Slot, tree: Tree) -> Result<Folder> {
         Folder::new(&slot.dir(), slot.path(), tree, &self.excluded, &self.watcher)
     }
+}
+
+/// Creates the folders on the way to a file. It stops at a link, which the key's process may have pointed out of `dir`.
+fn create_parents(dir: &Path, file: &FileName) -> Result<()> {
+    let mut path = dir.to_owned();
+    for part in file.parent().as_path() {
+        path.push(part);
+        match path.symlink_metadata() {
+            Ok(found) if found.is_dir() => {}
+            Ok(_) => break,
+            Err(_) => fs::create_dir(&path).on_disk("create", &path)?,
+        }
+    }
+    Ok(())
 }

@@ -42,13 +42,17 @@ fn samples() -> Samples {
     let mut folder = Folder::new(dir, dir, Tree::default(), &Arc::default(), &WATCHER).unwrap();
     let changes = folder.snapshot().unwrap();
     Outgoing::piece(&key, piece, &mut folder.tree, changes);
-    let mut payloads = vec![Records::whole(&folder.tree, Audience::Cache).into_payload(&folder.tree, &[])];
+    let mut payloads = vec![
+        Records::whole(&folder.tree, Audience::Cache)
+            .into_payload(&folder.tree, &[])
+            .to_vec(),
+    ];
 
     fs::write(dir.join("hard"), [[7; 4_096], [0; _], [8; _]].concat()).unwrap();
     fs::rename(dir.join("a"), dir.join("d")).unwrap();
     let records = folder.snapshot().unwrap().unwrap().records;
     folder.tree.packs.push(folder.tree.packs[0]);
-    payloads.push(records.into_payload(&folder.tree, b"data"));
+    payloads.push(records.into_payload(&folder.tree, b"data").to_vec());
 
     let reservation = Reservation { run: 1, nonce: 2 }.to_string();
     let others = [

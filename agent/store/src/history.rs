@@ -213,7 +213,7 @@ impl State {
         let mut reader = Reader::default();
         let mut kept_bytes = 0;
         while let Some((piece, object)) = objects.try_next().await? {
-            let object_bytes = object.as_ref().map_or(0, |object| object.len());
+            let object_bytes = object.as_ref().map_or(0, Bytes::len);
             state.chain.add(piece.kind, object_bytes as u64, 0);
             let Some(object) = object else { continue };
 
@@ -236,7 +236,7 @@ impl State {
 }
 
 /// Returns the sealed object of a piece or a pack.
-pub(crate) async fn read_pack(store: &Store, key: &KeyName, pack: Pack) -> Result<Vec<u8>> {
+pub(crate) async fn read_pack(store: &Store, key: &KeyName, pack: Pack) -> Result<Bytes> {
     let object = store.read(&in_key(key, pack), PAYLOAD_BYTES_MAX).await?;
     object.ok_or_else(|| Error::damaged_pack(&pack, Flaw::Missing))
 }

@@ -133,7 +133,11 @@ impl Folders {
             orders.retain(|order| self.taken.lock().contains(order));
             let clear = async |order: Order| {
                 if let Err(error) = self.clear(&order).await {
-                    tracing::debug!(key = order.key.as_str(), why = error.detail(), "cannot delete an order");
+                    tracing::debug!(
+                        key = order.key.hash_text(),
+                        why = error.detail(),
+                        "cannot delete an order"
+                    );
                 }
             };
             stream::iter(orders).for_each_concurrent(KEYS_AT_ONCE, clear).await;

@@ -113,7 +113,11 @@ impl KeyFolder {
     pub async fn finish(mut self, within: Duration, is_awaited: Claim) -> Result<()> {
         self.stop.cancel();
         let mut syncer = match std::mem::replace(&mut self.stage, Stage::Ended) {
-            Stage::Starting(syncer) => syncer,
+            Stage::Starting(syncer) => {
+                // The folder must not be kept with any change of a start that has failed.
+                self.local.with(Folder::owe_last_look).await;
+                syncer
+            }
             Stage::Serving(task) => match last_sync(task, within, is_awaited).await {
                 Ok(syncer) => syncer,
                 Err(error) => return Err(self.set_aside(&error).await),
@@ -150,7 +154,10 @@ impl KeyFolder {
     async fn set_aside(&self, error: &Error) -> Error {
         let slot = Arc::clone(&self.local.slot);
         let place = match off_runtime(move || slot.set_aside()).await {
-            Ok(path) => format!("What was left of its folder is in {}", path.display()),
+            Ok(unsaved) => format!(
+                "What was left of its folder is in {}, under the key's name",
+                unsaved.display()
+            ),
             Err(why) => format!("Its folder could not be kept: {why}"),
         };
         let detail =

@@ -33,6 +33,11 @@ pub(crate) fn from_ms(ms: u64) -> SystemTime {
     UNIX_EPOCH + Duration::from_millis(ms.min(TIME_MAX))
 }
 
+/// Formats a moment in UTC and with the store's precision, so that `mesh databases restore --at` finds exactly that state.
+pub(crate) fn moment_text(moment: SystemTime) -> String {
+    format!("{:.3}", jiff::Timestamp::try_from(moment).unwrap_or_default())
+}
+
 /// Returns the full name of something in a key's folder.
 pub(crate) fn in_key(key: &KeyName, name: impl fmt::Display) -> String {
     format!("{KEYS}{}/{name}", key.segment())

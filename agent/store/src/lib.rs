@@ -11,6 +11,7 @@
 //!
 //! This crate must not parse a service's files, and knows of the mesh only a [`Claim`] and a [`Bind`].
 
+mod buffer;
 mod cache;
 mod capture;
 mod errand;

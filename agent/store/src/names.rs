@@ -1,6 +1,7 @@
 //! The names of keys, and of the files in their folders.
 
 use std::{
+    borrow::Borrow,
     ffi::OsStr,
     fmt::{self, Write as _},
     os::unix::ffi::OsStrExt as _,
@@ -11,6 +12,7 @@ use std::{
 
 use percent_encoding::percent_decode_str;
 use serde::{Serialize, Serializer};
+use statemachine_rules::hash::key_hash;
 
 /// A key as it appears in a command and in a store. Any client can choose a key, so its name must be safe in a shell.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
@@ -48,6 +50,11 @@ impl KeyName {
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let name = Self(if text == "_" { "" } else { text }.to_owned());
         (Self::of(&name.key())?.segment() == text).then_some(name)
+    }
+
+    /// Returns the key's hash, which stands for it in logs and in local paths. A key may be a secret, such as a cookie.
+    pub(crate) fn hash_text(&self) -> String {
+        format!("{:016x}", key_hash(&self.key()))
     }
 
     /// Returns the key that has this name.
@@ -95,8 +102,13 @@ impl FileName {
     }
 
     pub(crate) fn parent(&self) -> Self {
+        Self(self.parent_bytes().into())
+    }
+
+    /// Returns the path of the folder that has this name. It is empty for `{dir}` itself.
+    pub(crate) fn parent_bytes(&self) -> &[u8] {
         let end = self.0.iter().rposition(|byte| *byte == b'/');
-        Self(self.0[..end.unwrap_or(0)].into())
+        &self.0[..end.unwrap_or(0)]
     }
 
     /// Returns the name of a file beside this one, such as `data.db-wal` for `data.db`.
@@ -118,6 +130,12 @@ impl FileName {
     #[must_use]
     pub fn as_path(&self) -> &Path {
         Path::new(OsStr::from_bytes(if self.is_root() { b"." } else { &self.0 }))
+    }
+}
+
+impl Borrow<[u8]> for FileName {
+    fn borrow(&self) -> &[u8] {
+        &self.0
     }
 }
 

@@ -9,11 +9,13 @@
 use std::collections::HashMap;
 
 use bytes::Bytes;
+use lz4_flex::block::{compress_into, decompress_into, get_maximum_output_size};
 use prost::Message;
 use twox_hash::XxHash3_64;
 
 use crate::{
     FileName,
+    buffer::Buffer,
     layout::{OrderId, Pack},
     tree::{
         BLOCK_BYTES, Before, Block, Content, FILE_BYTES_MAX, File, Hash, Node, PACK_BYTES, PackSize, Size, Stamp, Tree,
@@ -21,6 +23,10 @@ use crate::{
 };
 
 const MAGIC: &[u8; 4] = b"MKF1";
+/// The offsets of an object's parts.
+const CHECKSUM_AT: usize = 4;
+const SIZE_AT: usize = 12;
+const PAYLOAD_AT: usize = 16;
 /// The changes between two trees that are at their limits fit into this.
 pub(crate) const PAYLOAD_BYTES_MAX: usize = 256 << 20;
 /// LZ4 cannot make anything smaller than this part of it.
@@ -53,8 +59,17 @@ pub(crate) fn checksum(name: &str, rest: &[u8]) -> [u8; 8] {
 
 /// Makes an object of a payload.
 pub(crate) fn seal(name: &str, payload: &[u8]) -> Bytes {
-    let rest = lz4_flex::block::compress_prepend_size(payload);
-    [MAGIC, &checksum(name, &rest)[..], &rest].concat().into()
+    let mut object = Buffer::zeroed(PAYLOAD_AT + get_maximum_output_size(payload.len()));
+    let Ok(compressed_bytes) = compress_into(payload, &mut object[PAYLOAD_AT..]) else {
+        unreachable!("the object has room for the longest result");
+    };
+    object.truncate(PAYLOAD_AT + compressed_bytes);
+
+    object[SIZE_AT..PAYLOAD_AT].copy_from_slice(&(payload.len() as u32).to_le_bytes());
+    let sum = checksum(name, &object[SIZE_AT..]);
+    object[CHECKSUM_AT..SIZE_AT].copy_from_slice(&sum);
+    object[..CHECKSUM_AT].copy_from_slice(MAGIC);
+    object.into()
 }
 
 /// Returns an object's payload.
@@ -65,9 +80,12 @@ pub(crate) fn unseal(name: &str, object: &[u8]) -> Result<Bytes, Flaw> {
         return Err(Flaw::Checksum);
     }
 
-    let size = u32::from_le_bytes(*rest.first_chunk().ok_or(Flaw::Malformed)?) as usize;
+    let (size, compressed) = rest.split_first_chunk().ok_or(Flaw::Malformed)?;
+    let size = u32::from_le_bytes(*size) as usize;
     require(size <= PAYLOAD_BYTES_MAX.min(rest.len() * COMPRESSION_MAX))?;
-    let payload = lz4_flex::block::decompress_size_prepended(rest).map_err(|_| Flaw::Malformed)?;
+
+    let mut payload = Buffer::zeroed(size);
+    require(decompress_into(compressed, &mut payload).is_ok_and(|length| length == size))?;
     Ok(payload.into())
 }
 
@@ -235,7 +253,7 @@ impl Records {
     }
 
     /// Returns the payload. All of the tree's packs must have their names by now.
-    pub fn into_payload(self, tree: &Tree, data: &[u8]) -> Vec<u8> {
+    pub fn into_payload(self, tree: &Tree, data: &[u8]) -> Buffer {
         let mut head = Head {
             packs: self.packs.len() as u64,
             entries: self.count,
@@ -246,14 +264,15 @@ impl Records {
             head.taken = String::from_iter(tree.taken.iter().map(|order| format!("{order} ")));
         }
 
-        let mut payload = head.encode_length_delimited_to_vec();
+        let mut payload = Buffer::default();
+        payload.extend_from_slice(&head.encode_length_delimited_to_vec());
         for index in self.packs {
             let PackSize { name, bytes } = tree.packs[index as usize];
             let name = name.to_string();
-            payload.extend(PackRecord { name, bytes }.encode_length_delimited_to_vec());
+            payload.extend_from_slice(&PackRecord { name, bytes }.encode_length_delimited_to_vec());
         }
-        payload.extend(self.entries);
-        payload.extend(data);
+        payload.extend_from_slice(&self.entries);
+        payload.extend_from_slice(data);
         payload
     }
 }
@@ -317,8 +336,7 @@ impl Reader {
             let record = EntryRecord::decode_length_delimited(&mut payload)?;
             let name = FileName::new(&record.name).ok_or(Flaw::Malformed)?;
             let node = self.node_of(&name, record, &packs, audience)?;
-            require(node.is_none() || self.tree.has_parent_of(&name))?;
-            self.tree.set(&name, node, &mut Before::new());
+            require(self.tree.try_set(&name, node))?;
             // A piece may add its new entries before it removes the old ones.
             require(self.tree.size().excess(2).is_none())?;
         }

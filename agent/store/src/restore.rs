@@ -93,7 +93,7 @@ async fn fetch_pack(
 ) -> Result<Vec<(Span, Vec<Hash>)>> {
     let _turn = store.download_turn().await;
     let object = match data {
-        Some(_) => Vec::new(),
+        Some(_) => Bytes::new(),
         None => read_pack(store, key, pack).await?,
     };
 
@@ -103,6 +103,7 @@ async fn fetch_pack(
             (None, Pack::Piece(_)) => unseal(&pack.to_string(), &object).and_then(split_off_data),
             (None, Pack::Data(..) | Pack::Given(..)) => unseal(&pack.to_string(), &object),
         };
+        drop(object);
         let data = data.map_err(|flaw| Error::damaged_pack(&pack, flaw))?;
 
         let mut hashes = Vec::new();

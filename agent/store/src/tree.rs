@@ -206,25 +206,29 @@ impl Tree {
 
     /// Returns true if an entry may have this name.
     pub fn has_parent_of(&self, name: &FileName) -> bool {
-        let parent = name.parent();
-        parent.is_root() || self.get(&parent).is_some_and(Node::is_folder)
+        let parent = name.parent_bytes();
+        parent.is_empty() || self.entries.get(parent).is_some_and(Node::is_folder)
     }
 
     /// Sets or removes one entry, and returns the former one. The caller keeps the rule about parents.
     pub fn replace(&mut self, name: &FileName, node: Option<Node>) -> Option<Node> {
-        let former = self.entries.remove(name);
+        let stamp = node.as_ref().and_then(|node| node.stamp);
+        let former = match node {
+            Some(node) => {
+                self.size.combine(node.size(name), u64::strict_add);
+                self.entries.insert(name.clone(), node)
+            }
+            None => self.entries.remove(name),
+        };
+
         if let Some(former) = &former {
             self.size.combine(former.size(name), u64::strict_sub);
-            if let Some(stamp) = former.stamp {
-                self.inodes.remove(&(stamp.inode, name.clone()));
+            if let Some(former_stamp) = former.stamp {
+                self.inodes.remove(&(former_stamp.inode, name.clone()));
             }
         }
-        if let Some(node) = node {
-            self.size.combine(node.size(name), u64::strict_add);
-            if let Some(stamp) = node.stamp {
-                self.inodes.insert((stamp.inode, name.clone()));
-            }
-            self.entries.insert(name.clone(), node);
+        if let Some(stamp) = stamp {
+            self.inodes.insert((stamp.inode, name.clone()));
         }
         former
     }
@@ -232,14 +236,35 @@ impl Tree {
     /// Sets or removes an entry, and removes what was in it unless it is still a folder. `before` gets the former entries.
     pub fn set(&mut self, name: &FileName, node: Option<Node>, before: &mut Before) {
         assert!(node.is_none() || self.has_parent_of(name), "{name} has no folder");
-        if self.get(name).is_some_and(Node::is_folder) && !node.as_ref().is_some_and(Node::is_folder) {
+        self.replace_with_content(name, node, |name, former| {
+            before.entry(name.clone()).or_insert(former);
+        });
+    }
+
+    /// Sets or removes an entry that a piece describes. Returns false, and changes nothing, if the entry has no folder.
+    #[must_use]
+    pub fn try_set(&mut self, name: &FileName, node: Option<Node>) -> bool {
+        let has_place = node.is_none() || self.has_parent_of(name);
+        if has_place {
+            self.replace_with_content(name, node, |_, _| {});
+        }
+        has_place
+    }
+
+    fn replace_with_content(
+        &mut self,
+        name: &FileName,
+        node: Option<Node>,
+        mut note_former: impl FnMut(&FileName, Option<Node>),
+    ) {
+        let is_folder = node.as_ref().is_some_and(Node::is_folder);
+        let former = self.replace(name, node);
+        if !is_folder && former.as_ref().is_some_and(Node::is_folder) {
             for below in Vec::from_iter(self.names_below(name).cloned()) {
-                let former = self.replace(&below, None);
-                before.entry(below).or_insert(former);
+                note_former(&below, self.replace(&below, None));
             }
         }
-        let former = self.replace(name, node);
-        before.entry(name.clone()).or_insert(former);
+        note_former(name, former);
     }
 
     pub fn blocks_mut(&mut self, name: &FileName) -> &mut [Block] {

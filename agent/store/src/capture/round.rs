@@ -1,7 +1,7 @@
 //! One round of a snapshot: it first looks at the changed names, and then brings their entries in the tree up to date.
 
 use std::{
-    collections::{BTreeMap, BTreeSet, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap, HashSet},
     fs, io,
     os::unix::fs::FileExt as _,
 };
@@ -116,6 +116,8 @@ impl Folder {
         }
 
         let mut found = 0;
+        // Most files of a large folder are unchanged, and leaving them out of the round saves most of its time.
+        let mut unchanged = HashSet::new();
         let mut folders = vec![top.clone()];
         while let Some(name) = folders.pop() {
             let Some(folder) = self.name_failure(&name, files::open_folder(&self.root, &name))? else {
@@ -130,11 +132,16 @@ impl Folder {
                 if status.is_some_and(|found| found.kind == FileType::Directory) {
                     folders.push(child.clone());
                 }
+                found += u64::from(status.is_some());
+
+                if !must_read && self.is_unchanged_file(&child, status) && !sights.names.contains_key(&child) {
+                    unchanged.insert(child);
+                    continue;
+                }
                 let sight = sights.names.entry(child).or_default();
                 sight.status = status;
                 sight.is_listed = true;
                 sight.must_read |= must_read;
-                found += u64::from(status.is_some());
             }
             check_size(Size {
                 entries: found,
@@ -142,10 +149,20 @@ impl Folder {
             })?;
         }
 
-        for name in self.tree.names_below(top) {
+        // An entry that no listing has found is gone.
+        for name in self.tree.names_below(top).filter(|name| !unchanged.contains(*name)) {
             sights.names.entry(name.clone()).or_default();
         }
         Ok(())
+    }
+
+    /// Returns true if a file's stamp proves its entry, and the file has no other name whose entry may depend on it.
+    fn is_unchanged_file(&self, name: &FileName, status: Option<Status>) -> bool {
+        let Some(found) = status else { return false };
+        let Some(known) = self.tree.get(name) else { return false };
+
+        let has_one_name = !found.has_other_names && known.file().is_some_and(|file| file.link == 0);
+        found.kind == FileType::RegularFile && has_one_name && known.is_proved_by(found.stamp)
     }
 
     /// A write raises an event only for the name under which its file was opened.

@@ -4,6 +4,7 @@ use std::{fs::File, io, os::unix::fs::FileExt as _, path::PathBuf};
 
 use crate::{
     Result,
+    buffer::Buffer,
     error::OnDisk as _,
     tree::{BLOCK_BYTES, PACK_BYTES},
 };
@@ -13,7 +14,7 @@ pub(crate) struct Spool {
     /// It has no name, and has each full pack at a multiple of [`PACK_BYTES`].
     file: Option<File>,
     full_packs: Vec<u32>,
-    last_pack: Vec<u8>,
+    last_pack: Buffer,
 }
 
 impl Spool {
@@ -22,7 +23,7 @@ impl Spool {
             folder,
             file: None,
             full_packs: Vec::new(),
-            last_pack: Vec::new(),
+            last_pack: Buffer::default(),
         }
     }
 
@@ -44,7 +45,7 @@ impl Spool {
         };
         file.write_all_at(&self.last_pack, (self.full_packs.len() * PACK_BYTES) as u64)?;
         self.full_packs.push(self.last_pack.len() as u32);
-        self.last_pack.clear();
+        self.last_pack.truncate(0);
         Ok(())
     }
 
@@ -57,11 +58,14 @@ impl Spool {
         &self.last_pack
     }
 
-    pub fn read(&self, pack: u32) -> Result<Vec<u8>> {
+    pub fn read(&self, pack: u32) -> Result<Buffer> {
         let Some((file, bytes)) = self.file.as_ref().zip(self.full_packs.get(pack as usize)) else {
-            return Ok(self.last_pack.clone());
+            let mut data = Buffer::default();
+            data.extend_from_slice(&self.last_pack);
+            return Ok(data);
         };
-        let mut data = vec![0; *bytes as usize];
+
+        let mut data = Buffer::zeroed(*bytes as usize);
         let read = file.read_exact_at(&mut data, u64::from(pack) * PACK_BYTES as u64);
         read.on_disk("read from", &self.folder)?;
         Ok(data)

@@ -46,11 +46,14 @@ struct Site {
 
 impl Site {
     fn new() -> Self {
+        Self::on_disk(tempfile::tempdir().unwrap(), &[])
+    }
+
+    fn on_disk(disk: TempDir, expected: &[&str]) -> Self {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_time()
             .build()
             .unwrap();
-        let disk = tempfile::tempdir().unwrap();
         let objects = Objects::default();
         let backend = SlowStore {
             objects: Arc::clone(&objects),
@@ -62,6 +65,7 @@ impl Site {
             Duration::ZERO,
         );
         settings.excluded = vec!["log".parse().unwrap()];
+        settings.expected = expected.iter().map(|file| file.parse().unwrap()).collect();
         let mut site = Self {
             folder: None,
             agent: Folders::with_watcher(settings, Arc::clone(&WATCHER)).unwrap(),
@@ -441,4 +445,85 @@ fn replaced_folder_follows_and_a_deleted_one_does_not_empty_the_key() {
     let error = site.runtime.block_on(site.folder.as_mut().unwrap().failure());
     assert!(error.detail().ends_with("was deleted"), "{error}");
     assert!(site.fetch().path().join("restored").exists());
+}
+
+#[test]
+fn change_of_a_sleeping_folder_is_found_among_unchanged_files() {
+    let changes: [fn(&Path) -> std::io::Result<()>; _] = [
+        |dir| fs::write(dir.join("deep/one"), "new"),
+        |dir| fs::write(dir.join("deep/added"), ""),
+        |dir| fs::remove_file(dir.join("deep/one")),
+        |dir| fs::rename(dir.join("deep/one"), dir.join("deep/two")),
+        |dir| fs::hard_link(dir.join("deep/one"), dir.join("added")),
+        |dir| fs::set_permissions(dir.join("deep/one"), Permissions::from_mode(0o777)),
+    ];
+    for change in changes {
+        let mut site = Site::new();
+        fs::create_dir(site.dir.join("deep")).unwrap();
+        for name in ["deep/one", "deep/two", "three"] {
+            fs::write(site.dir.join(name), "old").unwrap();
+        }
+        site.serve();
+        let stored = describe(&site.dir);
+        site.sleep();
+
+        // Before Linux 6.13, only a later write gets another stamp.
+        sleep(files::CLOCK_STEP);
+        let folder_time = site.dir.join("deep").metadata().unwrap().modified().unwrap();
+        change(&site.dir).unwrap();
+        File::open(site.dir.join("deep"))
+            .unwrap()
+            .set_modified(folder_time)
+            .unwrap();
+
+        site.wake();
+        assert_eq!(describe(&site.dir), stored);
+    }
+}
+
+#[test]
+fn failed_start_leaves_no_trace_even_through_a_mapping_on_tmpfs() {
+    let mut site = Site::on_disk(tempfile::tempdir_in("/dev/shm").unwrap(), &[]);
+    fs::write(site.dir.join("data"), [1; 4_096]).unwrap();
+    site.serve();
+    site.sleep();
+
+    // After a read has mapped the page, tmpfs does not notice a write to it.
+    site.wake();
+    let mut python = site.python();
+    python.run("import mmap; file = open('data', 'r+b'); page = mmap.mmap(file.fileno(), 0); page[0] += 1");
+    drop(python);
+    site.sleep();
+
+    site.wake();
+    assert_eq!(fs::read(site.dir.join("data")).unwrap()[0], 1);
+}
+
+#[test]
+fn link_of_a_key_does_not_make_the_agent_create_a_folder_elsewhere() {
+    let mut site = Site::on_disk(tempfile::tempdir().unwrap(), &["state/inner/data.db"]);
+    assert!(site.dir.join("state/inner").is_dir());
+
+    let elsewhere = tempfile::tempdir().unwrap();
+    fs::remove_dir_all(site.dir.join("state")).unwrap();
+    symlink(elsewhere.path(), site.dir.join("state")).unwrap();
+    site.serve();
+    site.sleep();
+
+    site.wake();
+    assert_eq!(fs::read_dir(elsewhere.path()).unwrap().count(), 0);
+}
+
+#[test]
+fn kept_folder_serves_no_other_key_with_the_same_hash() {
+    let mut site = Site::new();
+    fs::write(site.dir.join("private"), "").unwrap();
+    site.serve();
+    site.sleep();
+    assert!(site.agent.cache.take(&site.key).unwrap().kept().is_some());
+
+    let other = KeyName::of(b"other").unwrap();
+    let slot = site.dir.parent().unwrap();
+    fs::rename(slot, slot.with_file_name(format!("{}.0", other.hash_text()))).unwrap();
+    assert!(site.agent.cache.take(&other).unwrap().kept().is_none());
 }

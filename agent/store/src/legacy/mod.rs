@@ -188,7 +188,7 @@ impl OldKey {
 
         // The marker may be what is damaged, and the puts leave nothing that it could tell.
         let mut files = self.copies.values().flat_map(|copy| copy.pieces.keys());
-        let unreplaced = files.find(|file| !origins.contains_key(file));
+        let unreplaced = files.find(|file| !origins.contains_key(*file));
         if unreplaced.is_none() && !origins.is_empty() {
             return Ok(origins);
         }

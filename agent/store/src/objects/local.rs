@@ -18,14 +18,14 @@ use futures::{StreamExt as _, stream, stream::BoxStream};
 use tempfile::NamedTempFile;
 
 use super::{Backend, Object, Page, Query};
-use crate::{Error, ErrorKind, Result, off_runtime};
+use crate::{Error, ErrorKind, Result, buffer::Buffer, off_runtime};
 
 pub(super) const HINT: &str =
     "check the store's path, and that its disk is mounted, has free space, and belongs to this user";
 /// The folder of unfinished objects. Only `prepare` creates it, so no write succeeds where the store is not mounted.
 const INCOMING: &str = ".incoming";
 const ABANDONED_AFTER: Duration = Duration::from_secs(3_600);
-const PART_BYTES: u64 = 2 << 20;
+const PART_BYTES: usize = 2 << 20;
 /// A deletion may remove an empty folder just after a write has created it.
 const RENAMES_MAX: usize = 10;
 
@@ -84,8 +84,9 @@ impl Backend for Local {
 
         let next_part = |file: File| {
             off_runtime(move || {
-                let mut part = Vec::new();
-                (&file).take(PART_BYTES).read_to_end(&mut part).map_err(failure)?;
+                let mut part = Buffer::zeroed(PART_BYTES);
+                let length = (&file).read(&mut part).map_err(failure)?;
+                part.truncate(length);
                 Ok((!part.is_empty()).then(|| (part.into(), file)))
             })
         };
@@ -236,7 +237,7 @@ mod tests {
             let listed: Vec<_> = listed.map_ok(|object| object.name).try_collect().await.unwrap();
             assert_eq!(listed, names);
         }
-        assert_eq!(store.read("k/2.x", 9).await.unwrap().unwrap(), b"k/2.x");
+        assert_eq!(store.read("k/2.x", 9).await.unwrap().unwrap(), "k/2.x");
         assert_eq!(store.read("k/3.x", 9).await.unwrap(), None);
 
         fs::rename(&root, parent.path().join("away")).unwrap();

@@ -5,6 +5,7 @@ mod bucket;
 mod credentials;
 mod local;
 mod profile;
+mod upload;
 
 use std::{
     collections::VecDeque,
@@ -21,19 +22,15 @@ use futures::{Stream, StreamExt as _, TryStreamExt as _, stream, stream::BoxStre
 use parking_lot::Mutex;
 use tokio::{
     sync::{Semaphore, SemaphorePermit},
-    time::{Instant, sleep, timeout},
+    time::{Instant, timeout},
 };
 
 pub use self::credentials::is_credential_variable;
-use self::{address::Address, bucket::Bucket, local::Local};
-use crate::{Error, ErrorKind, Result, layout::IDENTITY};
+use self::{address::Address, bucket::Bucket, local::Local, upload::Speed};
+use crate::{Error, ErrorKind, Result, buffer::Buffer, layout::IDENTITY};
 
 /// A sync and the call after it fail within the default `--hold`, so the requests that wait learn the cause.
 const CALL_WITHIN: Duration = Duration::from_secs(4);
-/// An upload that is slower than this begins again, even if the store responds to other calls.
-const BYTES_PER_SECOND_MIN: u64 = 4_096;
-/// An upload asks if the store is still there, once no call has had a response for this long.
-const SILENCE_MAX: Duration = Duration::from_secs(2);
 /// These bound the memory and the share of the network that all keys of an agent take for large objects.
 pub(crate) const UPLOADS_AT_ONCE: usize = 8;
 const DOWNLOADS_AT_ONCE: usize = 32;
@@ -113,6 +110,8 @@ struct Shared {
     downloads: Semaphore,
     /// The end of the last call, unless it has failed.
     responded_at: Mutex<Option<Instant>>,
+    /// The last measurement of the uplink. Its lock is held during the next one.
+    speed: tokio::sync::Mutex<Option<Speed>>,
     refuses_deletions: AtomicBool,
 }
 
@@ -149,6 +148,7 @@ impl Store {
             uploads: Semaphore::new(UPLOADS_AT_ONCE),
             downloads: Semaphore::new(DOWNLOADS_AT_ONCE),
             responded_at: Mutex::new(Some(Instant::now())),
+            speed: tokio::sync::Mutex::default(),
             refuses_deletions: AtomicBool::new(false),
         }))
     }
@@ -192,33 +192,6 @@ impl Store {
         self.call("create", CALL_WITHIN, self.0.backend.prepare()).await
     }
 
-    /// A socket hides how far an upload has come. So it may take long, but only while the store responds to something.
-    pub(crate) async fn write(&self, name: &str, content: impl Into<Bytes>) -> Result<()> {
-        let content = content.into();
-        let extra = Duration::from_secs(content.len() as u64 / BYTES_PER_SECOND_MIN);
-        if extra > CALL_WITHIN && self.0.responded_at.lock().is_none() {
-            // An upload into an outage would hang beyond its end.
-            self.ask_for_sign_of_life().await?;
-        }
-
-        let upload = self.call("write to", CALL_WITHIN + extra, self.0.backend.put(name, content));
-        tokio::select! {
-            biased;
-            result = upload => result,
-            Err(error) = self.until_silent() => Err(error),
-        }
-    }
-
-    async fn until_silent(&self) -> Result<()> {
-        loop {
-            sleep(SILENCE_MAX).await;
-            let responded_at = *self.0.responded_at.lock();
-            if responded_at.is_none_or(|at| at.elapsed() >= SILENCE_MAX) {
-                self.ask_for_sign_of_life().await?;
-            }
-        }
-    }
-
     async fn ask_for_sign_of_life(&self) -> Result<()> {
         self.listing(IDENTITY, 1).next_page().await.map(drop)
     }
@@ -235,18 +208,18 @@ impl Store {
     }
 
     /// Returns `None` if the object is missing. It stops reading soon after `bytes_max`.
-    pub(crate) async fn read(&self, name: &str, bytes_max: usize) -> Result<Option<Vec<u8>>> {
+    pub(crate) async fn read(&self, name: &str, bytes_max: usize) -> Result<Option<Bytes>> {
         let Some(parts) = self.read_parts(name).await? else {
             return Ok(None);
         };
         let mut parts = std::pin::pin!(parts);
-        let mut content = Vec::new();
+        let mut content = Buffer::default();
         while content.len() <= bytes_max
             && let Some(part) = parts.try_next().await?
         {
             content.extend_from_slice(&part);
         }
-        Ok(Some(content))
+        Ok(Some(content.into()))
     }
 
     /// Lists the objects in a folder and below it. The first call fetches at most `first_page`.

@@ -13,7 +13,7 @@ use crate::{
     Error, ErrorKind, FileName, KeyName, Result, Store, cache,
     error::OnDisk as _,
     history::{Pieces, State, Step, explain_damage},
-    layout::{KEYS, Kind, ORDERS, OrderId, Pack, from_ms, to_ms},
+    layout::{KEYS, Kind, ORDERS, OrderId, Pack, from_ms, moment_text, to_ms},
     legacy::{self, OldKey},
     orders::{self, COMPANIONS},
     restore::restore,
@@ -75,6 +75,22 @@ fn not_found(detail: &str, hint: &str) -> Error {
     Error::new(ErrorKind::NotFound, detail, hint)
 }
 
+/// Names the moment as it was understood, because a person may have written it as `2h`, or in local time.
+async fn explain_missing_moment(store: &Store, key: &KeyName, at_ms: u64) -> Error {
+    let periods = match history(store, key).await {
+        Ok(periods) => periods,
+        Err(error) => return error,
+    };
+    let earliest = match periods.last() {
+        Some(oldest) => format!("its earliest one is {}", moment_text(oldest.first)),
+        None => "it has none yet".to_owned(),
+    };
+
+    let wanted = moment_text(from_ms(at_ms));
+    let detail = format!("the key's history does not have the moment {wanted}: {earliest}");
+    not_found(&detail, "`mesh databases history KEY` shows the moments that it has")
+}
+
 impl View {
     /// Returns `None` if the key has no state.
     async fn read(store: &Store, key: &KeyName, at: Option<SystemTime>) -> Result<Option<Self>> {
@@ -116,17 +132,17 @@ impl View {
         if is_blank && Self::of_now(store, key).await?.is_none() {
             return Ok(None);
         }
-        let expired = || {
-            let hint = "`mesh databases history KEY` shows the moments that it has";
-            not_found("the key's history does not have that moment", hint)
-        };
 
         // Below a missing piece, no name tells until when a state has lasted.
         let step = pieces.find(|piece| piece.time_ms <= at_ms).await?;
         let step = step.filter(|step| step.missing.is_none() || step.piece.time_ms == at_ms);
-        let piece = step.map(|step| step.piece).filter(|piece| piece.kind != Kind::Deletion);
-        let chain = match pieces.chain_of(piece.ok_or_else(expired)?).await {
-            Err(error) if error.kind() == ErrorKind::Damaged => return Err(expired()),
+        let Some(piece) = step.map(|step| step.piece).filter(|piece| piece.kind != Kind::Deletion) else {
+            return Err(explain_missing_moment(store, key, at_ms).await);
+        };
+        let chain = match pieces.chain_of(piece).await {
+            Err(error) if error.kind() == ErrorKind::Damaged => {
+                return Err(explain_missing_moment(store, key, at_ms).await);
+            }
             chain => chain?,
         };
         Ok(Some(Self {
