@@ -20,7 +20,7 @@ from typing import Any
 import pytest
 from agents import Agent, needs, request
 from devmesh import PATIENCE, PROGRAMS, wait_for
-from stores import Sites, folder_of, make_database, notes, try_write, upload, write
+from stores import Sites, folder_of, make_database, notes, run_databases, try_write, upload, write
 
 
 def listed(sites: Sites, *arguments: str) -> list[dict[str, Any]]:
@@ -162,6 +162,10 @@ def test_get_and_copy_find_an_earlier_moment(local_sites: Sites, tmp_path: Path)
     sites.cli("get", "k", tmp_path / "earlier.db", "--at", local, env=os.environ | {"TZ": "JST-9"})
     assert notes_in(tmp_path / "earlier.db") == ["one"]
     assert_refused(sites.run("get", "k", tmp_path / "no.db", "--at", "2h"), 1, "history")
+    earliest = listed(sites, "history", "k")[-1]["firstWrittenAt"]
+    too_early = sites.run("restore", "k", "--at", "2020-01-01 09:00", "--yes", env=os.environ | {"TZ": "JST-9"})
+    assert_refused(too_early, 1, f"the moment 2020-01-01T00:00:00.000Z: its earliest one is {earliest}")
+    sites.cli("get", "k", tmp_path / "earliest", "--folder", "--at", earliest)
     assert_refused(sites.run("get", "k", tmp_path / "no.db", "--at", "2999-01-01 00:00"), 2, "future")
     assert_refused(sites.run("restore", "k", "--yes"), 2, "--at")
 
@@ -243,6 +247,45 @@ def test_get_recovers_a_database_that_needs_an_extension(local_sites: Sites, tmp
     (tmp_path / "fetched.db").write_bytes(local_sites.run("get", "k", "-").stdout)
     assert notes_in(tmp_path / "fetched.db") == ["one", "two"]
     local_sites.cli("put", "other", tmp_path / "fetched.db", "--sqlite", name)
+
+
+def test_new_key_that_looks_like_a_host_name_gets_a_note(tmp_path: Path) -> None:
+    url = f"file://{tmp_path / 'store'}"
+    (given := tmp_path / "given").mkdir()
+    (given / "page").write_text("content")
+    assert b"whole text" not in run_databases(url, "put", "ann@example.com", given).stderr
+
+    for result, key, part in [
+        (run_databases(url, "put", "globex.example", given), "globex.example", "globex"),
+        (run_databases(url, "copy", "ann@example.com", "acme.example.com"), "acme.example.com", "acme"),
+    ]:
+        assert result.returncode == 0, result.stderr
+        assert re.search(f"the whole text `{key}`.* such as `{part}`", result.stderr.decode(), re.DOTALL)
+
+
+@pytest.mark.parametrize("stop", [signal.SIGTERM, signal.SIGHUP], ids=["SIGTERM", "SIGHUP"])
+def test_signal_leaves_no_temporary_folder(tmp_path: Path, stop: signal.Signals) -> None:
+    """The command waits for the rest of its input."""
+    (temporary := tmp_path / "temporary").mkdir()
+    command = ["env", "--default-signal", str(PROGRAMS / "mesh"), "databases", "put", "k", "-"]
+    command += ["--store", f"file://{tmp_path / 'store'}"]
+    with subprocess.Popen(command, stdin=subprocess.PIPE, env=os.environ | {"TMPDIR": str(temporary)}) as put:
+        wait_for(lambda: list(temporary.glob("mesh-databases-*/database")))
+        put.send_signal(stop)
+        assert put.wait(PATIENCE) == 130
+    assert list(temporary.iterdir()) == []
+
+
+def test_command_under_nohup_outlasts_its_terminal(tmp_path: Path) -> None:
+    (temporary := tmp_path / "temporary").mkdir()
+    command = ["nohup", str(PROGRAMS / "mesh"), "databases", "put", "k", "-", "--sqlite", "data.db"]
+    command += ["--store", f"file://{tmp_path / 'store'}"]
+    environment = os.environ | {"TMPDIR": str(temporary)}
+    with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, env=environment) as put:
+        wait_for(lambda: list(temporary.glob("mesh-databases-*/database")))
+        put.send_signal(signal.SIGHUP)
+        output, _ = put.communicate(make_database(tmp_path / "old.db", "one").read_bytes(), PATIENCE)
+    assert (put.returncode, b"created the key k" in output) == (0, True)
 
 
 @pytest.mark.long

@@ -13,6 +13,7 @@ mod release;
 mod repair;
 mod restore;
 mod scratch;
+mod signals;
 mod sqlite;
 
 use std::{path::Path, time::SystemTime};
@@ -95,8 +96,18 @@ fn past_moment(text: &str) -> Result<SystemTime, String> {
     SystemTime::try_from(time).map_err(|error| error.to_string())
 }
 
-/// Runs a subcommand.
+/// Runs a subcommand. `SIGTERM` and `SIGHUP` end it as Ctrl-C does, so that no key's data stays in a temporary place.
 pub async fn run(app: &mut App<'_>, verb: Verb) -> Result<(), Failure> {
+    let note = app.detach_note();
+    tokio::select! {
+        // The handlers must be in place before the first file is created.
+        biased;
+        () = signals::until_told_to_stop() => Err(Failure::interrupted(&note)),
+        result = run_verb(app, verb) => result,
+    }
+}
+
+async fn run_verb(app: &mut App<'_>, verb: Verb) -> Result<(), Failure> {
     match verb {
         Verb::List(args) => list::run(app, &args).await,
         Verb::Get(args) => get::run(app, &args).await,

@@ -42,7 +42,7 @@ pub async fn run(app: &mut App<'_>, args: &Args) -> Result<(), Failure> {
     let sentence = if replaced.is_some() {
         format!("replaced the folder of {to} with a copy of {from}")
     } else {
-        order::note_upper_case(app, &args.to)?;
+        order::note_doubtful_key(app, &args.to)?;
         format!("created the key {to} as a copy of {from}")
     };
     Subject::new(&args.to, None).show(app, &sentence)

@@ -50,13 +50,24 @@ pub async fn copy_folder(
     carry_out(app, store, to, Wish::Folder(&folder)).await
 }
 
-/// Points out a new key in upper case. The store does not know where keys come from, so this can only be a note.
-pub fn note_upper_case(app: &mut App<'_>, key: &KeyName) -> Result<(), Failure> {
+/// Points out a new key that may be mistyped. The store does not know where keys come from, so this can only be a note.
+pub fn note_doubtful_key(app: &mut App<'_>, key: &KeyName) -> Result<(), Failure> {
     let key = key_text(key);
     let lower = key.to_ascii_lowercase();
     if lower != key {
         app.print_note(&format!(
             "if the service's keys come from host names, no request reaches `{key}`: put the data in as `{lower}`"
+        ))?;
+    }
+
+    let is_in_host_name = |byte: u8| byte.is_ascii_alphanumeric() || b"-.".contains(&byte);
+    if lower.bytes().all(is_in_host_name)
+        && let Some((first_label, _)) = lower.split_once('.')
+        && !first_label.is_empty()
+    {
+        app.print_note(&format!(
+            "the key is the whole text `{key}`. If the service's keys are only a part of the host name, no request \
+             reaches it: put the data in under that part, such as `{first_label}`"
         ))?;
     }
     Ok(())

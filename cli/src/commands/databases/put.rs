@@ -180,7 +180,7 @@ fn report(app: &mut App<'_>, args: &Args, before: &Stored, database: Option<File
     let key = key_text(&args.target.key);
     let is_new = matches!(before, Stored::Nothing);
     if is_new {
-        order::note_upper_case(app, &args.target.key)?;
+        order::note_doubtful_key(app, &args.target.key)?;
     }
 
     let sentence = match (&database, is_new) {

@@ -14,7 +14,7 @@ const PRIVATE: u32 = 0o700;
 /// After Ctrl-C, another thread may still add files while the folder is removed.
 const REMOVALS_MAX: usize = 10;
 
-/// A folder that is removed on drop with all that it has, also after Ctrl-C.
+/// A folder that is removed on drop with all that it has, also after Ctrl-C, `SIGTERM` or `SIGHUP`.
 pub struct Scratch {
     path: PathBuf,
     is_renamed: bool,
