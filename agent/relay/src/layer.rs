@@ -3,8 +3,10 @@
 //! A request whose key this peer owns goes to your service, under a claim that a hand-over waits for. Any other is
 //! forwarded to its owner, and held while its shard moves. Keys, headers and errors are those of `mesh agent`.
 //!
-//! **A shard can leave and return.** Drop its cached values in a [`Duty`](api_client::peer::Duty), or compare tokens.
-//! Send the claim's token with every write, because only your store can refuse a late one.
+//! A shard can leave and return, so [`Options::cache`] must say how your service forgets its keys. [`KeyCache`] keeps
+//! values in memory safely. Send the claim's token with every write, because only your store can refuse a late one.
+
+mod key_cache;
 
 use std::{
     future::poll_fn,
@@ -30,6 +32,7 @@ use tokio::{
 };
 use tower::{Layer, Service};
 
+pub use self::key_cache::{KeyCache, Store};
 pub use crate::http::{ByteBody, replay::Attempt as RequestBody, reply::Body as ResponseBody};
 use crate::{
     custody::{Custody, KEYS, Limits, Purpose},
@@ -47,6 +50,21 @@ use crate::{
 /// Longer time limits count as this one, so that no sum of times overflows.
 const LIMIT_MAX: Duration = Duration::from_secs(365 * 86_400);
 
+/// The way in which a service forgets a key that has left it, as in `mesh agent --cache`.
+///
+/// A process that remembered the key would use its old value when the key returns, and so undo another owner's changes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Cache {
+    /// It keeps nothing between requests.
+    None,
+    /// It saves before it responds, and drops a cached value if the claim's token has changed. [`KeyCache`] does both.
+    Token,
+    /// It saves and drops a shard's keys in the `stop` of its [`Listener`](api_client::peer::Listener) or
+    /// [`Duty`](api_client::peer::Duty).
+    Listener,
+}
+
 /// The settings of a [`ShardLayer`].
 ///
 /// If the namespace declares keys, reads or streams, that list applies, and the one here must be empty or agree with it.
@@ -55,6 +73,8 @@ const LIMIT_MAX: Duration = Duration::from_secs(365 * 86_400);
 pub struct Options {
     /// The places of a request's key, as in `mesh agent --key`, such as `path:2`. The first match wins.
     pub keys: Vec<String>,
+    /// The way in which the service forgets a key that has left. It is required unless the namespace's ownership is `affinity`.
+    pub cache: Option<Cache>,
     /// The requests that a hot key's readers may serve: `METHOD` or `METHOD:/PATH`. By default, there are none.
     pub reads: Vec<String>,
     /// The requests that a move may cut, such as long polls, in the form of `reads`. Event streams need no rule.
@@ -91,6 +111,7 @@ impl Default for Options {
     fn default() -> Self {
         Self {
             keys: Vec::new(),
+            cache: None,
             reads: Vec::new(),
             streams: Vec::new(),
             namespace: None,
@@ -118,6 +139,25 @@ impl Options {
         }
     }
 
+    /// Refuses a service that could serve a stale value of an exclusive key.
+    fn check_cache(&self, namespace: &Namespace, has_listener: bool) -> Result<()> {
+        match self.cache {
+            None if namespace.is_exclusive => Err(Error::invalid(
+                format!(
+                    "cannot serve {}: `options.cache` is missing, and a service that remembers a key can lose updates",
+                    namespace.name
+                ),
+                "keep values in a `KeyCache`, and set `options.cache = Some(Cache::Token)`. Use `Cache::None` if the \
+                 service keeps nothing between requests, or `Cache::Listener` if its `stop` saves and drops a shard",
+            )),
+            Some(Cache::Listener) if !has_listener => Err(Error::invalid(
+                "cannot use `Cache::Listener`: the join has no listener",
+                "give it one with `.listener()` or `.duty()`, whose `stop` saves and drops the shard's keys",
+            )),
+            None | Some(Cache::None | Cache::Token | Cache::Listener) => Ok(()),
+        }
+    }
+
     fn settings(&self) -> Settings {
         Settings {
             no_key: if self.serves_keyless {
@@ -130,6 +170,7 @@ impl Options {
             hold: self.hold.min(LIMIT_MAX),
             drain: self.drain,
             response_timeout: self.response_timeout.min(LIMIT_MAX),
+            refused_path: None,
         }
     }
 }
@@ -157,7 +198,8 @@ impl ShardLayer {
     /// Loads the shard map, and joins. The peer's endpoint is the address at which other peers reach the server.
     ///
     /// # Errors
-    /// An option is invalid or contradicts the namespace, the namespace is missing or another service's, or the peer cannot join.
+    /// An option is missing, is invalid or contradicts the namespace. The namespace is missing or another service's.
+    /// The mesh does not give out the key with which peers recognise each other, or the peer cannot join.
     pub async fn join(mut join: Join, options: Options) -> Result<Self> {
         let tls = TlsOptions {
             tls_ca: options.tls_ca.clone(),
@@ -167,10 +209,12 @@ impl ShardLayer {
         let own_rules = own_rules.map_err(|why| Error::invalid("cannot use the layer's request rules", why))?;
         let peers = crate::http::client::Client::new(&tls)?;
 
+        let has_listener = join.has_listener();
         let (service, client) = join.target()?;
         let namespace = Namespace::connect(&client, options.namespace.as_deref().unwrap_or(service)).await?;
         namespace.check_service(service)?;
         let followed = namespace.follow(own_rules, Role::Peer).await?;
+        options.check_cache(&namespace, has_listener)?;
 
         let access_log = options.access_log.as_deref();
         let reporter = Reporter::new(Some(service), &namespace.name, access_log, options.counts_keys)?;
@@ -181,7 +225,7 @@ impl ShardLayer {
         };
         let custody = Custody::new(&namespace.name, namespace.is_exclusive, limits);
         // A listener may serve the service's other namespaces.
-        if options.namespace.is_some() || !join.has_listener() {
+        if options.namespace.is_some() || !has_listener {
             join = join.only_namespace(&namespace.name);
         }
         let endpoint = join.endpoint().to_owned();

@@ -1,5 +1,6 @@
 //! The Rust SDK's tower layer in axum servers.
 
+mod cache;
 mod hand_over;
 mod streams;
 
@@ -29,7 +30,7 @@ use http::{HeaderMap, Request, StatusCode, request};
 use hyper_util::{client::legacy::Client, rt::TokioExecutor};
 use meshkit::{
     Claim, Peer,
-    layer::{Options, ShardLayer},
+    layer::{Cache, KeyCache, Options, ShardLayer},
     peer::ReadClaim,
     v1,
 };
@@ -137,6 +138,7 @@ impl LayeredService {
         let (address, mut options) = (listener.local_addr().unwrap().to_string(), Options::key("path:2"));
         (options.drain, options.linger, options.hold) = (drain, Duration::ZERO, SOON);
         options.reads = vec!["POST:/read".to_owned()];
+        options.cache = Some(Cache::Token);
         configure(&mut options);
         let join = Peer::join("web", &address).client(client(&self.mesh, "admin"));
         let layer = wait(ShardLayer::join(
@@ -144,7 +146,9 @@ impl LayeredService {
             options,
         ))
         .unwrap();
+        let cached = post(cache::count).with_state(KeyCache::new(self.store.clone()));
         let app = axum::Router::new()
+            .route("/cached/{key}", cached)
             .route("/count/{key}", post(count))
             .route("/late/{key}", post(count_late))
             .route("/stall/{key}", post(stall))
