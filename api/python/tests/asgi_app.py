@@ -13,6 +13,7 @@ from typing import Any
 from fastapi import FastAPI, Request, Response
 from fastapi.responses import StreamingResponse
 
+import meshkit.asgi
 from meshkit import Shard, Source, StopReason, Token
 from meshkit.asgi import Middleware
 
@@ -135,6 +136,9 @@ api.add_route("/endless/{key}", Endless(), ["GET"])  # type: ignore[arg-type]
 advertise = os.environ.get("ADVERTISE", "127.0.0.1")
 reads = os.environ.get("READS", "").split()
 options = json.loads(os.environ.get("OPTIONS", "{}"))
+# The package of release 0.5.0 runs this application too, and has no such option.
+if hasattr(meshkit.asgi, "KeyCache"):
+    options["cache"] = "listener"
 app = Middleware(
     api,
     os.environ["SERVICE"],

@@ -59,6 +59,14 @@ async def poll(key: str, request: Request) -> None:
     note(f"disconnect {key}")
 
 
+# No shard ever returns to this application, so it need not forget a key.
 app = Middleware(
-    api, os.environ["SERVICE"], key="path:2", advertise="127.0.0.1", streams="GET:/poll", drain=1, linger=1
+    api,
+    os.environ["SERVICE"],
+    key="path:2",
+    cache="none",
+    advertise="127.0.0.1",
+    streams="GET:/poll",
+    drain=1,
+    linger=1,
 )

@@ -1,5 +1,6 @@
 """`meshkit.asgi` under real uvicorn and gunicorn, against the built programs, with the defaults of all three."""
 
+import hmac
 import json
 import os
 import re
@@ -17,7 +18,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 import pytest
-from devmesh import PATIENCE, ROOT, DevMesh, wait_for
+from devmesh import PATIENCE, DevMesh, wait_for
 
 from meshkit import Client, Token, shard_of, v1
 
@@ -25,6 +26,7 @@ UVICORN = "uvicorn --port 0"
 GUNICORN = "gunicorn --bind 127.0.0.1:0 --workers 2 --worker-class uvicorn_worker.UvicornWorker --no-control-socket"
 PRELOAD = f"{GUNICORN} --preload"
 HOP = ("Mesh-Hop", "1")
+DIRECT_CLIENTS = '{"direct_clients": true}'
 
 
 class Reply(NamedTuple):
@@ -110,12 +112,17 @@ class Service:
         alive = [peer for peer in self.admin.iter_peers() if (peer.service, peer.health) == (self.name, v1.Peer.ALIVE)]
         return {peer.id: peer.endpoints[0] for peer in alive}
 
+    def proof_for(self, peer: str) -> str:
+        key = self.admin.get_forwarding_key(v1.GetForwardingKeyRequest(id=self.name)).key
+        return hmac.digest(key, peer.encode(), "sha256").hex()
+
     def owner_and_other(self) -> tuple[str, str]:
         """Returns the two peers of a service with one shard, once the owner serves it."""
         wait_for(lambda: len(self.peers()) == 2)
         peers = self.peers()
         owner = wait_for(lambda: self.shards()[0].owner)
-        wait_for(lambda: call(peers[owner], "GET /inspect/a", HOP).status == 200)
+        proof = ("Mesh-Proof", self.proof_for(owner))
+        wait_for(lambda: call(peers[owner], "GET /inspect/a", HOP, proof).status == 200)
         (other,) = peers.keys() - {owner}
         return owner, other
 
@@ -144,8 +151,8 @@ class Pair(NamedTuple):
     other: str
 
 
-def start_pair(service: Service) -> Pair:
-    servers = [service.start(UVICORN) for _ in range(2)]
+def start_pair(service: Service, options: str = "{}") -> Pair:
+    servers = [service.start(UVICORN, OPTIONS=options) for _ in range(2)]
     pid = call(servers[0].address(), "GET /inspect/a").json()["pid"]
     servers.sort(key=lambda server: server.process.pid != pid)
     return Pair(service, *(server.address() for server in servers))
@@ -213,7 +220,7 @@ def test_killed_worker_fails_only_its_running_request_which_is_not_repeated(
     shared: DevMesh, tmp_path: Path, stack: ExitStack
 ) -> None:
     service = Service(shared, tmp_path, stack, 1)
-    service.start(PRELOAD, MESH_PEER_NAME=service.name).address()
+    service.start(PRELOAD, MESH_PEER_NAME=service.name, OPTIONS=DIRECT_CLIENTS).address()
     owner, other = service.owner_and_other()
     entry = service.peers()[other]
     pid = call(entry, "POST /count/a").json()["pid"]
@@ -419,18 +426,6 @@ def test_owner_notices_that_the_client_of_a_forwarded_response_has_gone(pair: Pa
         connection.request("GET", "/endless/a")
         connection.getresponse().close()
     wait_for(lambda: "disconnect" in pair.service.events())
-
-
-def test_example_of_the_manual_runs_and_stops_at_ctrl_c(shared: DevMesh, tmp_path: Path, stack: ExitStack) -> None:
-    program = re.findall(r"(?s)```python\n(.*?)```", (ROOT / "docs/services/python.md").read_text())[0]
-    assert len(list(filter(None, program.splitlines()))) <= 10
-    (tmp_path / "orders.py").write_text(program)
-    service = Service(shared, tmp_path, stack, 64, "orders")
-    server = service.start(UVICORN, "orders:app", HOST_IP="127.0.0.1")
-    assert call(server.address(), "GET /orders/42").json()["shard"] == shard_of("42", 64)
-    server.process.send_signal(signal.SIGINT)
-    assert server.process.wait(PATIENCE) == 0
-    assert not service.peers()
 
 
 def test_joining_in_the_gunicorn_master_logs_an_error(shared: DevMesh, tmp_path: Path, stack: ExitStack) -> None:

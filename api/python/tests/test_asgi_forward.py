@@ -260,7 +260,11 @@ def test_receiver_passes_an_upload_on_only_along_a_newer_route(service: str) -> 
         return refusal() if request.method == "OPTIONS" else web.Response(text=request.headers["Mesh-Route"])
 
     async def main() -> None:
-        async with sender(service, owner, hold=0.1), aio.Client() as admin, ClientSession() as client:
+        async with (
+            sender(service, owner, hold=0.1, direct_clients=True),
+            aio.Client() as admin,
+            ClientSession() as client,
+        ):
             (peer,) = [peer async for peer in admin.iter_peers() if peer.service == service and peer.labels]
             fence = Token(0, 0).fence()
             for status in (200, 503):

@@ -8,6 +8,7 @@ import socket
 import subprocess
 import sys
 import threading
+from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, closing
 from hashlib import sha256
@@ -18,6 +19,7 @@ from typing import Any
 import pytest
 from devmesh import PATIENCE, PROGRAMS, DevMesh, wait_for
 from test_asgi import (
+    DIRECT_CLIENTS,
     HOP,
     UVICORN,
     Pair,
@@ -62,12 +64,7 @@ def upload(address: str, body: bytes, headers: dict[str, str], source: str = "12
 
 def hop_to(service: Service, peer: str, token: Token) -> dict[str, str]:
     names = {"Mesh-Namespace": f"{service.name};2", "Mesh-Peer": peer, "Mesh-Host": "inner.example"}
-    return {"Mesh-Hop": "2", "Mesh-Route": token.fence(), "Mesh-Proof": proof_for(service, peer), **names}
-
-
-def proof_for(service: Service, peer: str) -> str:
-    key = service.admin.get_forwarding_key(v1.GetForwardingKeyRequest(id=service.name)).key
-    return hmac.digest(key, peer.encode(), "sha256").hex()
+    return {"Mesh-Hop": "2", "Mesh-Route": token.fence(), "Mesh-Proof": service.proof_for(peer), **names}
 
 
 def headers_seen(address: str, headers: dict[str, str]) -> dict[str, str]:
@@ -87,7 +84,29 @@ def test_scheme_host_and_client_survive_forwarding(pair: Pair) -> None:
             assert (seen["url"], seen["client"][0]) == (f"{scheme}://shop.example/digest/a", client)
 
 
-def test_client_cannot_choose_its_address(pair: Pair) -> None:
+@pytest.fixture(scope="module")
+def open_pair(shared: DevMesh, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
+    """Two workers whose own ports serve clients too."""
+    with ExitStack() as stack:
+        yield start_pair(Service(shared, tmp_path_factory.mktemp("open"), stack, 1), DIRECT_CLIENTS)
+
+
+def test_own_port_of_a_worker_serves_only_senders_with_a_proof(pair: Pair) -> None:
+    owner, other = pair.service.owner_and_other()
+    port = pair.service.peers()[owner]
+    proven = hop_to(pair.service, owner, Token(0, 0))
+    unproven = {name: value for name, value in proven.items() if name != "Mesh-Proof"}
+
+    refusal = call(port, "POST /count/guarded")
+    assert refusal.status == 403 and b"direct_clients=True" in refusal.body
+    for headers in (dict([HOP]), unproven, proven | {"Mesh-Proof": pair.service.proof_for(other)}):
+        assert call(port, "POST /count/guarded", *headers.items()).status == 421
+
+    assert call(port, "POST /count/guarded", *proven.items()).json()["count"] == 1
+
+
+def test_client_cannot_choose_its_address(open_pair: Pair) -> None:
+    pair = open_pair
     owner, _ = pair.service.owner_and_other()
     forged = {"Mesh-Client": "https 192.0.2.7 1", "X-Forwarded-For": "192.0.2.7", "Mesh-Host": "inner.example"}
     port, hop = pair.service.peers()[owner], hop_to(pair.service, owner, Token(0, 0))
@@ -97,14 +116,15 @@ def test_client_cannot_choose_its_address(pair: Pair) -> None:
     assert call(pair.owner, "GET /digest/a", *(forged | hop).items()).status == 421
 
 
-def test_hop_without_a_valid_proof_is_served_but_gains_nothing(pair: Pair) -> None:
+def test_hop_without_a_valid_proof_gains_nothing_where_it_is_served(open_pair: Pair) -> None:
+    pair = open_pair
     owner, other = pair.service.owner_and_other()
     port = pair.service.peers()[owner]
     forged = {"Mesh-Client": "https 192.0.2.7 1", "X-Forwarded-For": "192.0.2.7", "Mesh-Host": "inner.example"}
     proven = forged | hop_to(pair.service, owner, Token(0, 0))
     unproven = {name: value for name, value in proven.items() if name != "Mesh-Proof"}
     unversioned = forged | {"Mesh-Hop": "1", "Mesh-Proof": proven["Mesh-Proof"]}
-    wrong = [proven | {"Mesh-Proof": proof} for proof in ("", "\xe9", proof_for(pair.service, other))]
+    wrong = [proven | {"Mesh-Proof": proof} for proof in ("", "\xe9", pair.service.proof_for(other))]
 
     for address, headers in [(pair.owner, unversioned), *((port, one) for one in (unversioned, unproven, *wrong))]:
         seen = upload(address, b"", headers, "127.0.0.2")

@@ -108,7 +108,8 @@ async def read_body(scope: Scope, receive: Receive, send: Send) -> None:
 
 
 def wrap(service: str, app: App = read_body, **options: Any) -> Middleware:
-    return Middleware(app, service, **{"key": "path:1", "advertise": "127.0.0.1", "linger": 0, **options})
+    defaults: dict[str, Any] = {"key": "path:1", "cache": "none", "advertise": "127.0.0.1", "linger": 0}
+    return Middleware(app, service, **(defaults | options))
 
 
 @pytest.mark.parametrize(
@@ -118,6 +119,9 @@ def wrap(service: str, app: App = read_body, **options: Any) -> Middleware:
         *({"advertise": address} for address in ["", "http://a", "a:65536", "a:9-8"]),
         *({"reads": rule} for rule in ["", "get", "GET:pages", "GET:/pages?all"]),
         {"no_key": "any"},
+        {"cache": "restart"},
+        {"cache": "listener"},
+        {"cache": "listener", "listener": Listener()},
         {"hold": float("inf")},
         {"linger": -1},
         {"streams": "poll"},
@@ -125,7 +129,7 @@ def wrap(service: str, app: App = read_body, **options: Any) -> Middleware:
         {"settle": -1},
         {"settle": 20},
     ],
-    ids=str,
+    ids=lambda option: str(option).split(" at 0x")[0],
 )
 def test_bad_option_is_refused_at_once(option: dict[str, Any]) -> None:
     with pytest.raises(MeshError, match=f"cannot use {next(iter(option))}="):

@@ -106,7 +106,8 @@ def test_client_that_gives_up_on_a_hung_handler_counts_and_the_handler_blocks_a_
         await respond(send, 200, "served")
 
     async def main() -> None:
-        async with started(app := wrap(service, hang, hold=PATIENCE)), ClientSession() as client, aio.Client() as admin:
+        app = wrap(service, hang, hold=PATIENCE, direct_clients=True)
+        async with started(app), ClientSession() as client, aio.Client() as admin:
             await call(app, scope_of("/a"))
             (peer,) = [peer async for peer in admin.iter_peers() if peer.service == service]
             with pytest.raises(TimeoutError):

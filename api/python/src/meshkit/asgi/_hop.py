@@ -91,6 +91,14 @@ class HopEnd:
         if is_hop and self._is_addressed_by(request):
             _restore_host(request)
 
+    def require_proof(self, request: Request) -> None:
+        """Refuses all senders but peers and proxies. A client would bypass all that protects the server's own port."""
+        if not request.is_forwarded:
+            hint = "use the server's own port, or give the middleware direct_clients=True"
+            raise HttpError(403, f"cannot serve the request: this port is for other peers; {hint}")
+        if not _has_proof(request, self.key, self.peer):
+            raise refusal("its sender does not have the namespace's forwarding key", WRONG_PROCESS)
+
     def _is_addressed_by(self, request: Request) -> bool:
         hosts = [host.lower().removesuffix(b":80") for host in request.values(b"host")]
         return hosts == [self.endpoint.lower().encode().removesuffix(b":80")]

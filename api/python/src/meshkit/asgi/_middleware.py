@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Literal, NamedTuple
 
 from meshkit._context import ContextLike
 from meshkit._errors import check_timeout, invalid
+from meshkit._member.listener import find_methods
 from meshkit._member.member import AsyncMember, JoinOptions
 from meshkit._member.options import Options
 from meshkit._router import AsyncRouter
@@ -33,6 +34,18 @@ if TYPE_CHECKING:
     from typing_extensions import Unpack
 
 _NAMESPACE_LABEL = "meshkit.namespace"
+_CACHE_HINT = (
+    'keep values in a meshkit.asgi.KeyCache, and pass cache="token". Pass cache="none" if the application keeps nothing'
+    ' between requests, or cache="listener" if the `stop` of its listener saves and drops a shard'
+)
+
+
+def _check_cache(cache: object, listener: object) -> None:
+    if cache not in (None, "none", "token", "listener"):
+        raise invalid(f"cannot use cache={cache!r}", _CACHE_HINT)
+    if cache == "listener" and "stop" not in find_methods(listener, allow_async=True):
+        hint = "pass a `listener` whose method `stop` saves and drops the shard's keys"
+        raise invalid("cannot use cache='listener': no listener has a method `stop`", hint)
 
 
 class _Peer(NamedTuple):
@@ -55,10 +68,15 @@ class Middleware:
     """Wraps a whole ASGI application. Each worker joins `service` at its startup; the constructor connects nowhere.
 
     Args:
-        key: `host:N`, `path:N`, `path:/PATTERN`, `header:NAME`, `query:NAME`, `cookie:NAME` or `json:/POINTER`,
-            or a list in which the first match wins. By default, or with "none", the namespace's rules apply.
+        key: `host`, `host:PATTERN`, `host:N`, `path:N`, `path:/PATTERN`, `header:NAME`, `query:NAME`, `cookie:NAME` or
+            `json:/POINTER`, or a list in which the first match wins. By default, or with "none", the namespace's rules apply.
             So they do for `reads` and `streams`. A fixed namespace of one shard needs no key rule.
+        cache: The way in which the application forgets a key that has left it. It is required unless the namespace's
+            ownership is affinity. With "none", it keeps nothing between requests. With "token", it saves before it
+            responds, and drops a cached value if `Mesh-Token` has changed, as `KeyCache` does.
+            With "listener", the listener's `stop` saves and drops a shard's keys.
         advertise: `HOST`, `HOST:PORT` or `HOST:FIRST-LAST`. Each worker listens there for other peers, on its own port.
+        direct_clients: If true, that port also serves clients that find the owner themselves, as with a `Router`.
         namespace: The namespace of the keys; by default the service's name.
         reads: `METHOD` or `METHOD:/PATH`, or a list: the requests that a shard's readers may serve.
             A space and `HEADER=VALUE` may follow, as in `POST:/mcp Mcp-Method=tools/list`.
@@ -81,7 +99,9 @@ class Middleware:
         service: str,
         *,
         key: str | Sequence[str] | None = None,
+        cache: Literal["none", "token", "listener"] | None = None,
         advertise: str,
+        direct_clients: bool = False,
         namespace: str | None = None,
         reads: str | Sequence[str] = (),
         streams: str | Sequence[str] = (),
@@ -101,7 +121,11 @@ class Middleware:
             raise invalid(f"cannot use no_key={no_key!r}", 'give "refuse" or "local"')
         if not isinstance(max_requests, int) or max_requests < 1:
             raise invalid(f"cannot use max_requests={max_requests!r}", "give a whole number above 0")
+        _check_cache(cache, listener)
+
         self.app = app
+        self._cache = cache
+        self._serves_direct_clients = direct_clients
         self._service, self._namespace = service, namespace or service
         self._own_rules = RuleLists.of_options(() if key is None else key, reads, streams)
         if key is not None and not key:
@@ -165,6 +189,8 @@ class Middleware:
             raise HttpError(503, f"not ready: {reason}", RETRY_AFTER)
         if request.is_forwarded:
             peer.relay.hop_end.accept(request, is_at_peer_port)
+        if is_at_peer_port and not self._serves_direct_clients:
+            peer.relay.hop_end.require_proof(request)
         if is_http and request.path == self._ready_path:
             return await respond(send, *await peer.readiness())
         if not request.path.startswith(b"/"):
@@ -190,6 +216,10 @@ class Middleware:
             connecting = AsyncRouter.connect(self._namespace, context=self._context, timeout=timeout)
             router = await stack.enter_async_context(await connecting)
             namespace = await Namespace.load(router._follower.client, self._namespace, self._own_rules, timeout)
+            if namespace.is_exclusive and self._cache is None:
+                why = "`cache` is missing, and an application that remembers a key can lose updates"
+                raise invalid(f"cannot serve namespace {namespace.id}: {why}", _CACHE_HINT)
+
             endpoints = await stack.enter_async_context(aclosing(Endpoints()))
             host, port = await stack.enter_async_context(self._peer_listener.serve(with_state))
 

@@ -37,6 +37,7 @@ class Namespace:
     def __init__(self, client: AsyncClient, id: str, own: RuleLists, record: v1.Namespace, key: bytes) -> None:
         has_one_shard = record.shards == 1 and not record.HasField("elastic")
         self.id = id
+        self.is_exclusive = record.ownership != v1.Namespace.OWNERSHIP_AFFINITY
         self.rules = Rules(rules_at_start(id, RuleLists.declared_by(record), own, has_one_shard), id)
         self.forwarding_key = key
         self._client = client
