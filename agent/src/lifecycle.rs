@@ -1,26 +1,26 @@
 //! The order in which a proxy starts and stops, and the steps that an [`agent`] shares with it.
 
 mod agent;
+mod keys;
 mod peer;
-mod store;
+mod pool;
+mod shared;
 
-use std::{future::pending, io, net::SocketAddr, sync::Arc, thread};
+use std::{net::SocketAddr, sync::Arc};
 
 use agent_relay::{Listener, Namespace, Relay, Reporter, Role, Server, Signals, TlsOptions};
 use api_client::{Client, Error, Result};
 use futures::future::join;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
-use tokio::{
-    runtime::{Builder, Handle},
-    time::sleep,
-};
+use tokio::time::sleep;
 use tokio_util::task::AbortOnDropHandle;
 
-pub use self::{agent::run_agent, store::store_error};
+pub use self::{agent::run_agent, keys::store_error};
 use crate::{
     admin::Admin,
     log,
     options::{ProxyOptions, RoutingOptions},
+    threads,
 };
 
 /// Sets up the access log and the listener of `--admin`.
@@ -39,25 +39,21 @@ fn set_up(options: &RoutingOptions, service: Option<&str>, namespace: &str) -> R
     let admin = Admin::new(reporter);
     if let Some(address) = options.admin {
         let admin = Arc::clone(&admin);
-        Listener::bind("--admin", address, &TlsOptions::default())?.serve_admin(move |request| admin.respond(request));
+        let runtime = threads::start("admin")?;
+        let _runtime = runtime.enter();
+        Listener::bind("--admin", address, &TlsOptions::default())?.serve_admin(move |request| {
+            let admin = Arc::clone(&admin);
+            async move { admin.respond(&request).await }
+        });
     }
     Ok(admin)
 }
 
-/// Binds `--listen` on a thread of its own, so that no crowd of requests delays a heartbeat or a health check.
+/// Binds `--listen` on a thread of its own.
 fn bind(address: SocketAddr, options: &RoutingOptions) -> Result<Listener> {
-    let requests = start_runtime("requests")
-        .map_err(|error| Error::invalid(format!("cannot start a thread: {error}"), "raise `ulimit -u`"))?;
+    let requests = threads::start("requests")?;
     let _runtime = requests.enter();
     Listener::bind("--listen", address, &options.tls.options())
-}
-
-fn start_runtime(name: &str) -> io::Result<Handle> {
-    let runtime = Builder::new_current_thread().enable_all().build()?;
-    let handle = runtime.handle().clone();
-    let thread = thread::Builder::new().name(name.to_owned());
-    thread.spawn(move || runtime.block_on(pending::<()>()))?;
-    Ok(handle)
 }
 
 /// Runs the process that starts an agent's keepers, and returns its exit code. Call it before any other thread exists.

@@ -4,10 +4,8 @@ use std::{net::SocketAddr, num::NonZeroUsize, path::PathBuf, time::Duration};
 
 use agent_relay::{Preflight, REQUESTS_MAX, Settings, TlsOptions, check_key_rule, check_request_rule};
 use agent_store::FileName;
-use api_client::{
-    Error, Result,
-    peer::{STOP_WITHIN, Shard},
-};
+use agent_supervisor::{Check, Health, placeholder};
+use api_client::{Error, Result, peer::STOP_WITHIN};
 use clap::{Args, ValueEnum};
 use http::{Uri, uri::Authority};
 use rustls_pki_types::ServerName;
@@ -15,20 +13,14 @@ use statemachine_rules::requests::{NONE, Rules};
 
 use crate::{
     address,
-    duration::{duration, period, positive_duration},
-    health::HealthOptions,
+    duration::{duration, period, positive_duration, positive_period},
 };
 
 /// Added to the time limits that the flags give, for the agent's own work.
 pub(crate) const MARGIN: Duration = Duration::from_secs(5);
-/// The text in a command that the agent replaces with a free port.
-pub const PORT_PLACEHOLDER: &str = "{port}";
-pub(crate) const KEY_PLACEHOLDER: &str = "{key}";
-pub(crate) const FOLDER_PLACEHOLDER: &str = "{dir}";
 /// Each process needs one of the 4,536 ports above Linux's range for outgoing connections.
 const KEYS_MAX: i64 = 4_000;
 const NOT_PER_KEY: [&str; 6] = ["per_shard", "upstream", "reads", "cache", "hooks", "shards_file"];
-const NUMBERS_CHANGE: &str = "the command has {shard}, but the numbers of an elastic namespace change at each split";
 
 /// Arguments of `mesh agent`.
 #[derive(Debug, Args)]
@@ -39,7 +31,7 @@ pub struct AgentOptions {
     /// The namespace to serve [default: the service's name]
     #[arg(long, value_name = "NAME")]
     pub(crate) namespace: Option<String>,
-    /// Run one process for each key, from its first request until it is idle; the command needs {port}, and may have {key}. --admin lists them at /keys
+    /// Run one process for each key, from its first request until it is idle; the command needs {port}, and may have {key}
     #[arg(long, conflicts_with_all = NOT_PER_KEY)]
     pub(crate) per_key: bool,
     /// Run one process for each owned shard; the command may have {shard} and {namespace}, and with --listen it needs {port}
@@ -55,10 +47,10 @@ pub struct AgentOptions {
     #[arg(long, value_name = "HOST:PORT", value_parser = api_input::address::bracket)]
     pub(crate) advertise: Option<String>,
     /// Stop a key's process after this long without a request or an open stream
-    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = positive_duration)]
+    #[arg(long, value_name = "DURATION", default_value = "5m", value_parser = positive_period)]
     #[arg(requires = "per_key", conflicts_with_all = NOT_PER_KEY, help_heading = "One process for each key")]
     pub(crate) idle: Duration,
-    /// The most processes at a time. A further key replaces the one that has been idle longest, or else gets 503
+    /// The most keys that stay awake. Once a further key is healthy, the one that has been idle longest stops; if none is idle, it gets 503
     #[arg(long, value_name = "N", default_value = "100", value_parser = clap::value_parser!(u16).range(1..=KEYS_MAX))]
     #[arg(requires = "per_key", conflicts_with_all = NOT_PER_KEY, help_heading = "One process for each key")]
     pub(crate) max_keys: u16,
@@ -84,11 +76,11 @@ pub struct AgentOptions {
     pub(crate) sqlite: Vec<FileName>,
     /// Refuse further requests with 503 while the service has this many to answer; open streams do not count
     #[arg(long, value_name = "N", default_value_t = REQUESTS_MAX, help_heading = "Routing")]
-    max_requests: NonZeroUsize,
+    pub(crate) max_requests: NonZeroUsize,
     /// The way in which the service forgets a shard that it has lost; required unless the namespace's ownership is affinity
     #[arg(long, value_name = "HOW", value_enum, help_heading = "Hand-over")]
     pub(crate) cache: Option<Cache>,
-    /// Post to URL/prepare, /start, /stop and /abandon when a shard comes or goes; a path such as /mesh is at the service's address
+    /// Post to URL/prepare, /start, /stop and /abandon when a shard comes or goes; a path such as /mesh is at the service's address, and closed to clients
     #[arg(long, value_name = "URL", value_parser = address::hooks, required_if_eq("cache", "hooks"))]
     #[arg(help_heading = "Hand-over")]
     pub(crate) hooks: Option<Uri>,
@@ -106,7 +98,7 @@ pub struct AgentOptions {
     #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = duration, help_heading = "Hand-over")]
     pub(crate) settle: Duration,
     #[command(flatten)]
-    pub(crate) health: HealthOptions,
+    pub(crate) health: HealthFlags,
     /// Ask for a shorter lease than the namespace's. A short one replaces a frozen machine sooner, and a long one outlasts longer outages of the mesh
     #[arg(long, value_name = "DURATION", value_parser = duration, help_heading = "Placement and recovery")]
     pub(crate) lease: Option<Duration>,
@@ -120,9 +112,12 @@ pub struct AgentOptions {
     /// The peer's relative capacity: twice the weight, twice the shards [default: 100]
     #[arg(long, value_name = "N", help_heading = "Placement and recovery")]
     pub(crate) weight: Option<u32>,
-    /// The place for exit proofs [default: $MESH_RUN_DIR, or /tmp/meshkit-UID], and for the keys' folders [default: $STATE_DIRECTORY, $MESH_RUN_DIR, or ~/.local/state/meshkit]
+    /// The place for the keys' folders [default: $STATE_DIRECTORY, $MESH_RUN_DIR, or ~/.local/state/meshkit], and for exit proofs [default: $MESH_RUN_DIR, or else that place under --per-key, and otherwise /tmp/meshkit-UID]
     #[arg(long, value_name = "DIR", value_parser = api_input::path::parse, help_heading = "Placement and recovery")]
     pub(crate) state_dir: Option<PathBuf>,
+    /// Accept a risk for which the agent would refuse the command; repeatable
+    #[arg(long, value_name = "WHAT", value_enum)]
+    allow: Vec<Allowance>,
     #[command(flatten)]
     pub(crate) routing: RoutingOptions,
     /// The service's command. Without --upstream, the agent writes a free port in place of {port}
@@ -145,7 +140,7 @@ pub struct ProxyOptions {
 
 #[derive(Debug, Args)]
 pub(crate) struct RoutingOptions {
-    /// The place of a request's key: host:N, path:N, path:/PATTERN, header:NAME, query:NAME, cookie:NAME or json:/POINTER; repeatable, the first match wins [default: the namespace's]
+    /// The place of a request's key: host, host:PATTERN, host:N, path:N, path:/PATTERN, header:NAME, query:NAME, cookie:NAME or json:/POINTER; repeatable, the first match wins [default: the namespace's]
     // It replaces the global flag `--key`, and the parser needs both to have one type.
     #[arg(long, value_name = "PLACE", value_parser = key_rule)]
     #[arg(help_heading = "Routing")]
@@ -171,13 +166,13 @@ pub(crate) struct RoutingOptions {
     /// Write a line of JSON for each request to this file, or with - to standard output
     #[arg(long, value_name = "FILE", value_parser = api_input::path::parse)]
     pub access_log: Option<PathBuf>,
-    /// Show the keys with the most requests, as text, at /hot-keys of --admin
+    /// Show the keys with the most requests at /hot-keys of --admin. Keys from cookies, headers and minting show only as hashes
     #[arg(long, requires = "admin")]
     pub hot_keys: bool,
     /// The longest wait for a key's owner
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration, help_heading = "Routing")]
     pub hold: Duration,
-    /// The longest wait for running requests at a move, and for a process after SIGTERM
+    /// The longest wait for running requests at a move, and for a process after SIGTERM. An idle key's process gets at least 5m
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration, help_heading = "Hand-over")]
     pub drain: Duration,
     /// The longest wait for running requests after SIGTERM [default: 25s, or 5s more than --drain]
@@ -191,6 +186,42 @@ pub(crate) struct RoutingOptions {
     pub response_timeout: Duration,
     #[command(flatten)]
     pub tls: TlsFlags,
+}
+
+#[derive(Debug, Clone, Args)]
+pub(crate) struct HealthFlags {
+    /// The health check: tcp, http:PATH or grpc
+    #[arg(long, value_name = "CHECK", default_value = "tcp")]
+    #[arg(help_heading = "Health checks")]
+    health: Check,
+    /// The time between two health checks
+    #[arg(long, value_name = "DURATION", default_value = "1s", value_parser = positive_duration)]
+    #[arg(help_heading = "Health checks")]
+    health_interval: Duration,
+    /// End the command after this many failed checks in a row
+    #[arg(long, value_name = "N", default_value = "3", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(help_heading = "Health checks")]
+    health_failures: u32,
+    /// End the command if it answers no check and no request for this long
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = positive_duration)]
+    #[arg(help_heading = "Health checks")]
+    health_timeout: Duration,
+    /// The longest wait for the command to become healthy
+    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = duration)]
+    #[arg(help_heading = "Health checks")]
+    pub start_timeout: Duration,
+}
+
+impl HealthFlags {
+    pub fn settings(&self) -> Health {
+        Health {
+            check: self.health.clone(),
+            interval: self.health_interval,
+            failures: self.health_failures,
+            timeout: self.health_timeout,
+            start_timeout: self.start_timeout,
+        }
+    }
 }
 
 #[derive(Debug, Args)]
@@ -227,133 +258,36 @@ impl AgentOptions {
         self.namespace.as_ref().unwrap_or(&self.service)
     }
 
-    pub(crate) fn settings(&self) -> Settings {
-        let preflight = if self.per_key {
-            Preflight::Refused
-        } else if self.per_shard {
-            Preflight::ByPath
-        } else {
-            Preflight::Local
-        };
-        Settings {
-            preflight,
-            requests_max: self.max_requests.get(),
-            ..self.routing.settings()
-        }
-    }
-
     /// Makes `port` the service's: in its command, and as `--upstream`.
     pub(crate) fn use_port(&mut self, port: u16) {
         self.upstream = address::loopback(port);
         for word in &mut self.command {
-            *word = word.replace(PORT_PLACEHOLDER, &port.to_string());
+            *word = word.replace(placeholder::PORT, &port.to_string());
         }
     }
 
-    /// Returns true if each shard or each key has a process of its own.
-    pub(crate) fn has_pool(&self) -> bool {
-        self.per_shard || self.per_key
+    pub(crate) fn command_has(&self, placeholder: &str) -> bool {
+        self.command.iter().any(|word| word.contains(placeholder))
     }
 
-    pub(crate) fn has_placeholder(&self, name: &str) -> bool {
-        self.has_pool() && self.command.iter().any(|word| word.contains(name))
+    pub(crate) fn allows(&self, allowance: Allowance) -> bool {
+        self.allow.contains(&allowance)
     }
 
-    /// Returns true if the service is told when a shard comes or goes, and so may load it without a request.
-    pub(crate) fn announces_shards(&self) -> bool {
-        self.hooks.is_some() || self.shards_file.is_some()
-    }
-
-    /// Returns true if the command learns of each shard's namespace, and so may serve all of the service's.
-    pub(crate) fn takes_all_namespaces(&self) -> bool {
-        self.namespace.is_none()
-            && match self.listen {
-                Some(_) => self.announces_shards(),
-                None => self.has_placeholder("{namespace}") || !self.has_placeholder("{shard}"),
-            }
-    }
-
-    /// Returns true if a process exits before any shard that it has served leaves.
-    pub(crate) fn exits_first(&self) -> bool {
-        self.has_pool() || (self.cache == Some(Cache::Restart) && !self.announces_shards())
-    }
-
-    /// Returns true if the service keeps values in memory, and no hook lets it save them.
-    pub(crate) fn may_save_at_exit(&self) -> bool {
-        matches!(self.cache, Some(Cache::Restart | Cache::Token)) && self.hooks.is_none()
-    }
-
-    /// Refuses flags that contradict each other or the namespace.
-    pub(crate) fn check(&self, is_exclusive: bool, is_elastic: bool) -> Result<()> {
-        let (tls, is_routed) = (&self.routing.tls, self.listen.is_some());
-        let (why, hint) = if is_routed && tls.tls_cert.is_some() != tls.tls_ca.is_some() {
-            (
-                "agents need TLS both on their listeners and between them",
-                "give --tls-cert, --tls-key and --tls-ca together",
-            )
-        } else if !self.has_pool() && is_exclusive && self.cache.is_none() {
-            (
-                "--cache is missing, and a service that remembers a shard can lose updates",
-                "give --per-key for a process for each key. For one shared process, give --cache none if it keeps nothing \
-                 between requests, or else token, hooks or restart",
-            )
-        } else if self.has_pool() && is_routed && !self.has_placeholder(PORT_PLACEHOLDER) {
-            (
-                "the command has no {port}",
-                "give each process its port, as in `-- env PORT={port} npm start`",
-            )
-        } else if self.has_pool() && is_routed && self.routing.no_key == NoKey::Local {
-            (
-                "a request without a key has no process under --per-shard or --per-key",
-                "remove --no-key, or give --no-key mint",
-            )
-        } else if self.per_key && self.has_placeholder("{shard}") {
-            (
-                "the command has {shard}, but each process serves one key",
-                "write {key} instead",
-            )
-        } else if self.store.is_some() && !self.has_placeholder(FOLDER_PLACEHOLDER) {
-            (
-                "the command has no {dir}, so its files would not follow their key",
-                "let each process keep its files there, as in `-- env DATABASE={dir}/data.db npm start`",
-            )
-        } else if self.store.is_none() && self.per_key && self.has_placeholder(FOLDER_PLACEHOLDER) {
-            (
-                "the command has {dir}, but no folder follows its key",
-                "add --store, or write a folder with {key} on a shared disk",
-            )
-        } else if !is_routed && !self.routing.key.is_empty() {
-            (
-                "--key has no effect without --listen",
-                "add --listen to route requests to the shards' processes",
-            )
-        } else if is_elastic && self.has_placeholder("{shard}") {
-            (
-                NUMBERS_CHANGE,
-                "create the namespace with --shards, or let the command read MESH_RANGE",
-            )
-        } else {
-            return Ok(());
-        };
-        Err(Error::invalid(
-            format!("cannot serve {}: {why}", self.namespace()),
-            hint,
-        ))
-    }
-
-    /// Refuses a shard that the command would not serve.
-    pub(crate) fn check_shard(&self, shard: &Shard) -> std::result::Result<(), String> {
-        if *shard.key.namespace != *self.namespace() && !self.takes_all_namespaces() {
-            return Err(format!("this agent serves only {}", self.namespace()));
-        }
-        match shard.is_elastic() && self.has_placeholder("{shard}") {
-            true => Err(NUMBERS_CHANGE.to_owned()),
-            false => Ok(()),
-        }
+    /// Returns the path of the hooks, if they are at the port to which clients' requests go.
+    pub(crate) fn hooks_path(&self) -> Option<&str> {
+        let hooks = self.hooks.as_ref()?;
+        let own_port = hooks.authority().map(|authority| authority.port_u16().unwrap_or(80));
+        let is_at_service = own_port.is_none() || own_port == self.upstream.as_ref().and_then(Authority::port_u16);
+        is_at_service.then(|| hooks.path())
     }
 }
 
 impl RoutingOptions {
+    pub fn has_key_rules(&self) -> bool {
+        !self.key.is_empty()
+    }
+
     pub fn stop_timeout(&self) -> Duration {
         self.stop_timeout.unwrap_or(STOP_WITHIN.max(self.drain + MARGIN))
     }
@@ -367,11 +301,8 @@ impl RoutingOptions {
     /// Returns the settings of a proxy.
     pub fn settings(&self) -> Settings {
         Settings {
-            no_key: match self.no_key {
-                NoKey::Refuse => agent_relay::NoKey::Refuse,
-                NoKey::Local => agent_relay::NoKey::Local,
-                NoKey::Mint => agent_relay::NoKey::Mint,
-            },
+            no_key: self.no_key.into(),
+            refused_path: None,
             preflight: Preflight::ByPath,
             requests_max: 0,
             hold: self.hold,
@@ -422,4 +353,24 @@ pub(crate) enum NoKey {
     Local,
     /// The agent makes a new key, passes it in the header Mesh-New-Key, and sets the cookie of --key
     Mint,
+}
+
+impl From<NoKey> for agent_relay::NoKey {
+    fn from(flag: NoKey) -> Self {
+        match flag {
+            NoKey::Refuse => Self::Refuse,
+            NoKey::Local => Self::Local,
+            NoKey::Mint => Self::Mint,
+        }
+    }
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub(crate) enum Allowance {
+    /// The command's server may listen beyond loopback, where clients can bypass the agent, or be another program's child, which the agent cannot end
+    AnyListener,
+    /// A key may have two processes at once, under affinity ownership or the hand-off overlap
+    TwoProcesses,
+    /// A key's process may read the agent's secrets and other keys' folders, and signal other processes
+    Unconfined,
 }

@@ -10,7 +10,7 @@ from http.client import HTTPConnection
 import pytest
 from agents import HERE, HOST, Agent, Service, child, count, describe_token, free_port, is_running, request
 from devmesh import PATIENCE, wait_for
-from meshkit import v1
+from meshkit import key_hash, v1
 
 # A second process of a key cannot take its lock, and notes that. Files in the folder change the fate of single keys.
 SCRIPT = """
@@ -143,7 +143,8 @@ def test_open_stream_keeps_its_key_awake(service: Service) -> None:
 def test_new_key_replaces_the_longest_idle_one_and_never_a_busy_one(service: Service) -> None:
     agent = start_owner(service, "--max-keys", "2")
     assert [count(agent, key) for key in "abac"] == [1, 1, 2, 1]
-    assert (states(agent), service.lines("count-b")) == ({"a": "awake", "c": "awake"}, ["1"])
+    wait_for(lambda: states(agent) == {"a": "awake", "c": "awake"})
+    assert service.lines("count-b") == ["1"]
 
     with ThreadPoolExecutor() as clients:
         busy = [clients.submit(request, agent.port, f"/gated/{key}") for key in "ac"]
@@ -156,17 +157,84 @@ def test_new_key_replaces_the_longest_idle_one_and_never_a_busy_one(service: Ser
 
 
 @pytest.mark.long
-def test_flood_of_absent_keys_gets_404_and_leaves_most_idle_keys_awake(service: Service) -> None:
-    cores = os.cpu_count() or 1
-    keys = [f"k{number}" for number in range(cores + 10)]
+def test_flood_of_absent_keys_gets_404_and_stops_no_idle_key(service: Service) -> None:
+    keys = [f"k{number}" for number in range(12)]
     agent = start_owner(service, "--max-keys", str(len(keys)))
     pids = [pid_of(agent, key) for key in keys]
 
     with ThreadPoolExecutor(50) as clients:
-        replies = list(clients.map(lambda number: request(agent.port, f"/echo/absent{number}"), range(100)))
+        replies = list(clients.map(lambda number: request(agent.port, f"/echo/absent{number}"), range(90)))
     assert {reply.status for reply in replies} == {404}
-    assert is_running(pids[-1])
+    assert [pid_of(agent, key) for key in keys] == pids
     assert agent.metric("key_failures_total") == 0
+
+
+def test_idle_process_may_save_for_longer_than_the_drain(service: Service) -> None:
+    agent = start_owner(service, "--idle", "1s", "--drain", "100ms")
+    assert count(agent) == 1
+    blocker = service.folder / f"slow-save-{pid_of(agent, 'k')}"
+    blocker.touch()
+    wait_for(lambda: states(agent)["k"] == "stopping")
+
+    with ThreadPoolExecutor() as clients:
+        waiting = clients.submit(count, agent)
+        assert not wait([waiting], timeout=1.5).done
+        blocker.unlink()
+    assert (waiting.result(), agent.metric("key_failures_total")) == (2, 0)
+
+
+@pytest.mark.long
+def test_new_key_does_not_wait_for_slow_saves_beside_an_idle_one(service: Service) -> None:
+    agent = start_owner(service, "--max-keys", "2", "--idle", "30d")
+    slow = pid_of(agent, "slow")
+    (service.folder / f"slow-save-{slow}").touch()
+    assert [count(agent, key) for key in "abc"] == [1, 1, 1]
+    assert (is_running(slow), states(agent)["slow"], service.lines("count-a")) == (True, "stopping", ["1"])
+
+
+@pytest.mark.long
+def test_unhealthy_process_saves_before_it_is_replaced(service: Service) -> None:
+    agent = start_owner(service, "--health", "http:/health", "--health-interval", "100ms")
+    pid = pid_of(agent, "k")
+    assert count(agent) == 1
+    (service.folder / f"sick-{pid}").touch()
+    wait_for(lambda: pid_of(agent, "k") != pid)
+    assert count(agent) == 2
+
+
+def test_key_from_a_cookie_shows_only_as_its_hash(service: Service) -> None:
+    agent = start_owner(service, "--key", "cookie:session")
+    cookie = ("Cookie", "session=0123secret4567")
+    pid = request(agent.port, "/echo/", None, cookie).json()["pid"]
+    [shown] = states(agent)
+    os.kill(pid, signal.SIGKILL)
+    wait_for(lambda: "the key's process has failed" in agent.log.read_text())
+
+    assert int(shown, 16) == key_hash("0123secret4567")
+    assert shown in agent.log.read_text()
+    assert "secret4567" not in agent.log.read_text() + request(agent.admin, "/keys").body.decode()
+
+
+@pytest.mark.parametrize("flags", [("--ownership", "affinity"), ("--hand-off", "overlap")])
+def test_namespace_that_allows_two_processes_is_refused_unless_the_agent_allows_it(
+    service: Service, flags: tuple[str, str]
+) -> None:
+    service.mesh.cli("namespaces", "create", service.name, "--service", service.name, "--shards", "1", *flags, "--wait")
+    arguments = ["--service", service.name, "--per-key", "--listen", f"{HOST}:{free_port()}"]
+    refused = service.spawn("a", 0, "agent", *arguments, "--", "server", "{port}", "{key}")
+    assert (refused.process.wait(PATIENCE), "--allow two-processes" in refused.log.read_text()) == (2, True)
+    assert count(start(service, "b", "--allow", "two-processes")) == 1
+
+
+@pytest.mark.long
+def test_no_shard_moves_once_the_hand_off_has_become_overlap(service: Service) -> None:
+    owner, other = start_pair(service)
+    pid = pid_of(owner, "k")
+    service.mesh.cli("namespaces", "policy", service.name, "--hand-off", "overlap", "--yes")
+    wait_for(lambda: "hand-off has become `overlap`" in other.log.read_text())
+    service.move(other)
+    service.wait_for_finding("would give a key two processes")
+    assert (pid_of(other, "k"), service.shards()[0].owner) == (pid, owner.name)
 
 
 @pytest.mark.long

@@ -84,6 +84,11 @@ pub const TESTED: &[Plant] = &[
     Plant::new("simulation::no_acknowledged_write_is_lost_in_any_order_of_steps", "check-before-compacting", "An index is final if the claim held before its upload."),
     Plant::new("simulation::no_acknowledged_write_is_lost_in_any_order_of_steps", "delete-higher-runs", "The objects above an expired index are deleted too."),
     Plant::new("capture::tests::snapshot_of_a_writer_that_never_pauses_is_a_state_that_a_power_cut_could_leave", "one-round", "A snapshot reads the changed files only once."),
+    Plant::new("machine::tests::rules_hold_under_any_events", "start-beside-stopping-process", "A request starts a key whose last process is still stopping."),
+    Plant::new("machine::tests::rules_hold_under_any_events", "evict-before-healthy", "An idle key gives way to one that may not exist."),
+    Plant::new("machine::tests::rules_hold_under_any_events", "wait-beside-idle-key", "A new key waits for slow saves, although an idle key could give way."),
+    Plant::new("machine::tests::rules_hold_under_any_events", "kill-before-lease-ends", "A process is killed when its lease is about to end."),
+    Plant::new("machine::tests::rules_hold_under_any_events", "kill-in-silence", "A kill at the end of the lease is not reported."),
 ];
 
 /// The bugs that a scenario has to catch.

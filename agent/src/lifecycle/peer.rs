@@ -11,7 +11,10 @@ use api_client::{
 };
 use tokio::time::sleep;
 
-use crate::options::{AgentOptions, MARGIN};
+use crate::{
+    mode::Mode,
+    options::{AgentOptions, MARGIN},
+};
 
 pub(super) fn endpoint(options: &AgentOptions, own: SocketAddr) -> String {
     options.advertise.clone().unwrap_or(own.to_string())
@@ -26,8 +29,8 @@ pub(super) fn describe_peer(client: &Client, options: &AgentOptions, own: Socket
         .restart_wait(options.restart_wait)
         .stop_within(options.routing.stop_timeout())
         .callback_timeout(restart + options.hook_timeout + MARGIN);
-    if !options.takes_all_namespaces() {
-        join = join.only_namespace(options.namespace());
+    if let Some(namespace) = Mode::of(options).shard_filter(options).only_namespace {
+        join = join.only_namespace(namespace);
     }
     if let Some(lease) = options.lease {
         join = join.lease(lease);

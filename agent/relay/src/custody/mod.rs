@@ -41,7 +41,7 @@ pub struct Custody {
     pub limits: Limits,
     started: Instant,
     machine: Mutex<Machine<CutHandle>>,
-    /// Changes whenever a gate opens, a shard stops, or a start gets its first request.
+    /// Changes whenever a gate opens, or a shard stops.
     changes: watch::Sender<()>,
     /// Set once the peer has joined.
     pub serving: OnceLock<Serving>,
@@ -349,14 +349,6 @@ impl Drop for Work {
 }
 
 impl Gate {
-    /// Resolves once a request has had to wait for this start.
-    pub async fn requested(&self) {
-        let mut changes = self.custody.changes.subscribe();
-        while !self.custody.machine.lock().is_requested(self.id) {
-            changes.changed().await.ok();
-        }
-    }
-
     /// Waits until the service has finished with the keys, or until a time limit.
     pub async fn drained(&self) -> DrainResult {
         loop {

@@ -96,12 +96,12 @@ impl Listener {
         })
     }
 
-    /// Responds to each request at once, even if clients have used up all other sockets.
-    pub fn serve_admin(
-        self,
-        respond: impl Fn(&Request<Incoming>) -> Response<Body> + Clone + Send + 'static,
-    ) -> Server {
-        self.serve(Socket::own, move |request, _| std::future::ready(respond(&request)))
+    /// Passes each request to `respond`, even if clients have used up all other sockets.
+    pub fn serve_admin<F>(self, respond: impl Fn(Request<Incoming>) -> F + Clone + Send + 'static) -> Server
+    where
+        F: Future<Output = Response<Body>> + Send + 'static,
+    {
+        self.serve(Socket::own, move |request, _| respond(request))
     }
 
     /// Passes each request to `handle`, with its origin.

@@ -63,8 +63,6 @@ pub(super) struct Gate {
     pub closed_at: Duration,
     /// A move reopens only once, so that no series of slow clients prevents it.
     may_reopen: bool,
-    /// True once a request has had to wait for its start.
-    is_requested: bool,
 }
 
 impl Gate {
@@ -90,7 +88,6 @@ impl<C> Machine<C> {
             since: now,
             closed_at: now,
             may_reopen: is_move,
-            is_requested: false,
         };
         let id = self.next_number();
         self.gates.insert(id, gate);
@@ -122,26 +119,15 @@ impl<C> Machine<C> {
         starts.any(|gate| gate.keys.contains(&hash))
     }
 
-    pub fn is_requested(&self, gate: GateId) -> bool {
-        self.gates.get(&gate).is_some_and(|gate| gate.is_requested)
-    }
-
     /// Fails if a gate keeps a request out.
-    pub(super) fn pass_gates(&mut self, now: Duration, hash: KeyHash, is_nested: bool) -> Result<(), WaitReason> {
+    pub(super) fn pass_gates(&self, now: Duration, hash: KeyHash, is_nested: bool) -> Result<(), WaitReason> {
         let blocks = |gate: &Gate| {
             gate.keys.contains(&hash) && gate.is_closed() && !(is_nested && self.admits_nested(now, gate))
         };
-        let Some((&id, _)) = self.gates.iter().find(|(_, gate)| blocks(gate)) else {
-            return Ok(());
-        };
-
-        // A process for which a request waits starts before the others.
-        if let Some(gate) = self.gates.get_mut(&id)
-            && gate.purpose == Purpose::Start
-        {
-            self.has_changed |= !std::mem::replace(&mut gate.is_requested, true);
+        match self.gates.values().any(blocks) {
+            true => Err(WaitReason::Gate),
+            false => Ok(()),
         }
-        Err(WaitReason::Gate)
     }
 
     /// A handler that the gate waits for may itself wait for a nested request, so that must pass.
