@@ -147,9 +147,6 @@ struct Compare {
     /// Measure beside the release whose programs are in this folder, in place of etcd. Exit 1 if this build is slower.
     #[arg(long, value_name = "FOLDER", conflicts_with_all = ["check", "record", "write"])]
     release: Option<PathBuf>,
-    /// Write the tables into this document, between its two markers.
-    #[arg(long)]
-    write: Option<PathBuf>,
     /// Leader kills on each side, for `failover`.
     #[arg(long, default_value_t = 7, value_parser = clap::value_parser!(u32).range(1..=100))]
     kills: u32,
@@ -197,9 +194,6 @@ impl Compare {
             .transpose()?;
         let report = compare::run(&self.plan(), |line| eprintln!("{line}"))?;
         println!("{}", report.markdown());
-        if let Some(path) = &self.write {
-            report.write(path)?;
-        }
         let mut passed = report.errors() == 0;
         match &self.record {
             Some(path) if passed => Baseline::new(&profile, &report.figures()).write(path)?,

@@ -1,16 +1,11 @@
 //! The results of `compare`, as tables for `docs/reference/performance.md`.
 
-use std::{fmt::Write as _, path::Path, time::Duration};
+use std::{fmt::Write as _, time::Duration};
 
 use crate::{
-    Error, Result,
     load::{Kind, Sample},
     ratios::{self, Figure, Metric},
 };
-
-/// Markers around the generated tables in a document. The rest of the document is not touched.
-const BEGIN: &str = "<!-- measured side by side: begin -->";
-const END: &str = "<!-- measured side by side: end -->";
 
 /// The machine that ran the benchmark.
 #[derive(Debug, Clone)]
@@ -157,31 +152,6 @@ impl Report {
         }
         text
     }
-
-    /// Replaces the tables in the document at `path`.
-    ///
-    /// # Errors
-    /// The document cannot be read or written, or lacks the markers.
-    pub fn write(&self, path: &Path) -> Result<()> {
-        let failed = |error| Error::File {
-            path: path.to_owned(),
-            error,
-        };
-        let document = std::fs::read_to_string(path).map_err(failed)?;
-        let written = replace_tables(&document, &self.markdown()).ok_or_else(|| {
-            Error::Invalid(format!(
-                "cannot update {}: add these two marker lines\n{BEGIN}\n{END}",
-                path.display()
-            ))
-        })?;
-        std::fs::write(path, written).map_err(failed)
-    }
-}
-
-fn replace_tables(document: &str, tables: &str) -> Option<String> {
-    let (before, rest) = document.split_once(BEGIN)?;
-    let (_, after) = rest.split_once(END)?;
-    Some(format!("{before}{BEGIN}\n{tables}{END}{after}"))
 }
 
 impl Row {
@@ -353,15 +323,5 @@ mod tests {
         assert_eq!(median([3.0, 1.0, 2.0].into_iter()), Some(2.0));
         assert_eq!(median([4.0, 1.0].into_iter()), Some(2.5));
         assert_eq!(median(std::iter::empty()), None);
-    }
-
-    #[test]
-    fn only_the_marked_part_of_a_document_changes() {
-        let document = format!("before\n{BEGIN}\nold\n{END}\nbehind\n");
-        assert_eq!(
-            replace_tables(&document, "new\n"),
-            Some(format!("before\n{BEGIN}\nnew\n{END}\nbehind\n"))
-        );
-        assert_eq!(replace_tables("nothing", "new"), None);
     }
 }
