@@ -4,7 +4,8 @@
 #   [UNPACKED=ROOT] quick-start.sh PAGE...
 #
 # The pages are README.md, or docs/operating/install.md and then README.md. Each line of output that they show must appear, with
-# any numbers. Their `kill -9` must give the key a new owner under a higher token, and the last command must stop everything.
+# any numbers. Their `kill -9` must give the key a new owner under a higher token, which continues the count.
+# The last command must stop everything.
 #
 # With UNPACKED, the packages are already unpacked there, and the command that installs them is skipped.
 # The callers run this in a PID namespace, so a failure leaves no process behind.
@@ -55,14 +56,15 @@ type_in() {
     printf '%4d s  $ %s\n' "$SECONDS" "$1"
 }
 
-# ask_agents COMMAND: runs a curl to all agents. One process must count the requests of all that still run.
+# ask_agents COMMAND: runs a curl to all agents. One process must count the requests of all that still run, after all earlier ones.
 ask_agents() {
     local counts
     await "$agents processes share the keys" shared_by "$agents"
     # curl's exit code 7 means that the last agent has exited.
     type_in "$1 || [[ \$? -eq 7 ]]"
     counts=$(latest_output | sed -n 's/^visit \([0-9]*\) .*/\1/p')
-    [[ $counts == "$(seq "$agents")" ]] || fail "the counts should run from 1 to $agents"
+    [[ $counts == "$(seq $((visits + 1)) $((visits + agents)))" ]] || fail "$agents counts should follow $visits"
+    visits=$((visits + agents))
 }
 
 # kill_owner COMMAND: runs the command that kills the key's owner, and checks its effect.
@@ -92,7 +94,7 @@ trap '[[ $? -eq 0 ]] || { echo "quick start: the screen ended with:"; tail -n 40
 [[ -z $unpacked ]] || export PATH=$unpacked/usr/bin:/usr/bin:/bin PYTHONPATH=$unpacked/usr/lib/python3/dist-packages
 # Joins each line that ends in a backslash with the next.
 mapfile -t lines < <(sed -e :a -e '/\\$/{N; s/\\\n *//; ba}' "$@")
-block='' program='' killed='' agents=3
+block='' program='' killed='' agents=3 visits=0
 for line in "${lines[@]}"; do
     # shellcheck disable=SC2016 # The backquotes are Markdown.
     case $block:$line in

@@ -1,13 +1,26 @@
-"""Counts the visits of each page in memory, and knows nothing of MeshKit. Usage: python3 server.py PORT"""
+"""Counts the visits of each page, and knows nothing of MeshKit. Usage: python3 server.py PORT [FOLDER]
 
+With a folder, it saves the counts there before it responds. Otherwise it keeps them only in memory.
+"""
+
+import json
 import os
 import sys
 from collections import Counter
 from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
+from pathlib import Path
 from threading import Lock
 
-visits: Counter[str] = Counter()
+file = Path(sys.argv[2], "visits.json") if len(sys.argv) > 2 else None
+visits: Counter[str] = Counter(json.loads(file.read_text()) if file and file.exists() else {})
 lock = Lock()
+
+
+def save() -> None:
+    if file:
+        draft = file.with_suffix(".new")
+        draft.write_text(json.dumps(visits))
+        draft.replace(file)
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -18,6 +31,7 @@ class Handler(BaseHTTPRequestHandler):
         else:
             with lock:
                 visits[page] += 1
+                save()
                 body = f"visit {visits[page]} of {page}, counted by process {os.getpid()}\n".encode()
         self.send_response_only(200)
         self.send_header("Content-Length", str(len(body)))

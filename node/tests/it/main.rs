@@ -26,7 +26,7 @@ const FOREIGN_FLAGS: &[(&str, &[&str])] = &[
         &["graceful-timeout", "lifespan", "max-requests", "preload"],
     ),
     ("docs/operating/hosts.md", &["no-block"]),
-    ("docs/services/processes.md", &["cap-add"]),
+    ("docs/reference/agent-rules.md", &["cap-add"]),
 ];
 /// Documents about other programs of the workspace. Their commands are checked, but not their single flags.
 const OTHER_PROGRAMS: &[&str] = &[
