@@ -15,6 +15,7 @@ from typing import Any
 
 import pytest
 import test_asgi
+import test_keys_command
 from agents import HOST, Agent, Service, describe_token, free_port, needs, request
 from calls import PROTOCOLS, command_for, echo
 from devmesh import PATIENCE, PROGRAMS, ROOT, DevMesh, run, wait_for
@@ -391,3 +392,30 @@ def test_store_serves_with_a_released_node_and_is_bound_after_its_upgrade(tmp_pa
         mistyped = sites.launch("c", url=f"file://{tmp_path / 'mistyped'}")
         assert mistyped.process.wait(PATIENCE) == 2
         assert "forget-store" in mistyped.log.read_text()
+
+
+def test_list_of_keys_names_a_released_agent_and_has_the_keys_of_the_others(service: Service) -> None:
+    current = test_keys_command.start_owner(service)
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("agents.PROGRAMS", RELEASED)
+        released = test_keys_command.start(service, "b")
+    assert request(released.port, "/echo/acme").status == 200
+
+    listed = test_keys_command.cli(service, "keys", "list", service.name)
+    assert (listed.returncode, listed.stdout.split()[8:11]) == (3, ["acme", "awake", current.name])
+    assert f"keys of {released.name} are missing: it is no agent with --per-key, or one of release" in listed.stderr
+
+
+def test_released_node_accepts_heartbeats_with_failed_keys(tmp_path: Path) -> None:
+    with ExitStack() as stack:
+        with pytest.MonkeyPatch.context() as patch:
+            patch.setattr("devmesh.PROGRAMS", RELEASED)
+            mesh = stack.enter_context(DevMesh(tmp_path))
+        service = Service(mesh, tmp_path / "service", stack)
+        service.folder.mkdir()
+        agent = test_keys_command.start_owner(service)
+
+        (service.folder / "broken-initech").touch()
+        assert request(agent.port, "/echo/initech").status == 503
+        wait_for(lambda: "KEYS_FAILING" in test_keys_command.findings(service))
+        assert "heartbeat failed" not in agent.log.read_text()
