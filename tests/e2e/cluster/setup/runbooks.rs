@@ -324,7 +324,7 @@ fn encrypted_backups_are_verified_and_restored_only_with_their_key() {
     let backups = operator.backups();
     assert!(backups.len() == 3 && backups[0].ends_with(".backup.age"), "{backups:?}");
     operator.play(BACKUPS, "Copy them away");
-    operator.run(&commands_under(BACKUPS, "The key")[0]);
+    operator.play(BACKUPS, "The key");
     operator.run("mesh backup verify - --identity operator/backup.key < mesh.backup");
 
     let own = operator.run(&format!(
