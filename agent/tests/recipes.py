@@ -225,12 +225,12 @@ def test_recipe_keeps_acknowledged_writes_and_running_calls(service: Service, na
 @pytest.mark.parametrize(
     ("name", "mistake", "harm"),
     [
-        ("documents", {"--settle 3s": ""}, "lost: "),
+        ("documents", {"--cache restart": "--cache none"}, "lost: "),
         ("boards", {"path:1": "query:board --no-key local"}, "not delivered"),
         ("chat", {"query:room": "query:chat --no-key local"}, "not delivered"),
         ("notes", {" Mcp-Method=subscriptions/listen": ""}, "shard has stopped here"),
         ("tenants", {"--per-shard": "--upstream 127.0.0.1:8081 --cache none", "{port}": "8081"}, "Could not set lock"),
-        ("sites", {"host:1": "host:2"}, "404 the key does not exist"),
+        ("sites", {"host:{key}.example.com": "host"}, "404 the key does not exist"),
         ("notebooks", {"$MESH_KEY_IN_URL": "{key}"}, "404 Not Found"),
         ("shop", {"--cache restart": "--cache none"}, "lost: "),
     ],

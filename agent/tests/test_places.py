@@ -31,8 +31,9 @@ def get_as(agent: Agent, host: str) -> dict[str, str]:
 
 
 @pytest.mark.long
-def test_all_spellings_of_a_host_have_one_owner(service: Service) -> None:
-    agents = start_two(service, "host:1")
+@pytest.mark.parametrize("rule", ["host:{key}.example.com", "host:1"])
+def test_all_spellings_of_a_host_have_one_owner(service: Service, rule: str) -> None:
+    agents = start_two(service, rule)
     for tenant in ("acme", "globex", "initech"):
         for host in (f"{tenant}.example.com", f"{tenant.upper()}.example.com:80", f"{tenant}.example.com."):
             seen = [get_as(agent, host) for agent in agents]
@@ -40,6 +41,23 @@ def test_all_spellings_of_a_host_have_one_owner(service: Service) -> None:
 
     located = request(agents[0].admin, "/locate/", None, ("X-Forwarded-Host", "Acme.example.com"))
     assert located.headers["mesh-shard"] == shard_of(service, "acme")
+
+
+def test_each_tenant_has_its_own_key_under_our_domain_and_under_its_own(service: Service) -> None:
+    service.create(16)
+    service.mesh.cli("namespaces", "policy", service.name, "--key", "host:{key}.example.com", "--key", "host")
+    agent = service.start("a", "--key", "none", "--hot-keys")
+    service.wait_for_owners(agent)
+    keys = {"Acme.example.com:80": "acme", "WWW.acme.example.": "www.acme.example"}
+    keys |= {host: host for host in ("www.globex.example", "acme.example.org", "www.acme.example.com")}
+    for host, key in keys.items():
+        assert get_as(agent, host)["mesh-shard"] == shard_of(service, key)
+
+    with closing(HTTPConnection(HOST, agent.port, timeout=PATIENCE)) as connection:
+        connection.request("GET", "/echo/", headers={"Host": "acme"})
+        assert connection.getresponse().status == 400
+    rows = request(agent.admin, "/hot-keys").body.decode().splitlines()[1:]
+    assert {json.loads(row.split()[2]) for row in rows} == set(keys.values())
 
 
 def test_patterns_give_several_paths_one_key(service: Service) -> None:
@@ -108,6 +126,25 @@ def test_minted_cookie_leads_back_to_the_shard_of_the_first_request(service: Ser
             assert "mesh-new-key" not in later.json()["headers"]
             assert "set-cookie" not in later.headers
     assert len(keys) == 15
+
+
+@pytest.mark.parametrize("place", ["cookie:id", "header:id", "query:id"])
+def test_key_from_a_cookie_a_header_or_minting_shows_only_as_its_hash(service: Service, place: str) -> None:
+    service.create(1)
+    mints = place == "query:id"
+    flags = ("--no-key", "mint") if mints else ()
+    agent = service.start("a", "--key", place, "--hot-keys", "--access-log", service.folder / "access", *flags)
+    service.wait_for_owners(agent)
+
+    key = minted_key(request(agent.port, "/echo/")) if mints else "session-of-ann"
+    assert request(agent.port, f"/echo/{key}/items?id={key}", None, ("Cookie", f"id={key}"), ("Id", key)).status == 200
+    wait_for(lambda: len(service.lines("access")) == 1 + mints)
+    line = json.loads(service.lines("access")[-1])
+    assert line["path"] == "/echo/{key}/items"
+
+    hot_keys = request(agent.admin, "/hot-keys").body.decode()
+    assert hot_keys.split()[-2:] == [line["key_hash"], "(secret)"]
+    assert key not in "\n".join([hot_keys, agent.log.read_text(), *service.lines("access")])
 
 
 @pytest.mark.long

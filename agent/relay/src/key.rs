@@ -9,6 +9,8 @@ mod host;
 mod json;
 mod mcp;
 mod path;
+pub(crate) mod prefix;
+mod secrecy;
 pub(crate) mod spelling;
 #[cfg(test)]
 mod tests;
@@ -18,11 +20,15 @@ use std::{fmt, iter, str::FromStr};
 use http::{HeaderMap, HeaderName, Uri};
 use statemachine_rules::requests::{Place, Segment};
 
+pub(crate) use self::secrecy::Secrecy;
+
 const KEY_BYTES_MAX: usize = 4_096;
 
 /// A [`Place`], ready for reading requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum KeySource {
+    WholeHost,
+    HostPattern(Vec<Segment>),
     Host(usize),
     Path(usize),
     PathPattern(Vec<Segment>),
@@ -37,6 +43,8 @@ impl FromStr for KeySource {
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
         Ok(match text.trim().parse()? {
+            Place::WholeHost => Self::WholeHost,
+            Place::HostPattern(labels) => Self::HostPattern(labels),
             Place::Host(number) => Self::Host(number as usize),
             Place::Path(number) => Self::Path(number as usize),
             Place::PathPattern(segments) => Self::PathPattern(segments),
@@ -51,6 +59,11 @@ impl FromStr for KeySource {
 impl fmt::Display for KeySource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
+            Self::WholeHost => f.write_str("the host (a name with a dot, and no IP address)"),
+            Self::HostPattern(labels) => {
+                let labels = Vec::from_iter(labels.iter().map(ToString::to_string));
+                write!(f, "the host {}", labels.join("."))
+            }
             Self::Host(number) => write!(f, "label {number} of the host"),
             Self::Path(number) => write!(f, "segment {number} of the path"),
             Self::PathPattern(segments) => {
@@ -126,7 +139,9 @@ impl KeySource {
     fn read(&self, sources: &[Self], message: Message<'_>) -> Result<Option<FoundKey>, String> {
         let Message { target, headers, body } = message;
         let found = match self {
-            Self::Host(number) => host::in_host(*number, headers)?,
+            Self::WholeHost => host::in_host(headers, host::whole_name)?,
+            Self::HostPattern(labels) => host::in_host(headers, |name| host::key_in_pattern(labels, name))?,
+            Self::Host(number) => host::in_host(headers, |name| host::label(*number, name))?,
             Self::Path(number) => {
                 let pattern = iter::repeat_n(&path::ANY, number - 1).chain([&path::WHOLE_KEY]);
                 path::in_path(pattern, target.path(), headers)?
@@ -144,26 +159,6 @@ impl KeySource {
         }
         Ok(found)
     }
-
-    /// Returns true if this source can take a key from a segment of the path, counted from 1.
-    fn reads_segment(&self, position: usize) -> bool {
-        match self {
-            Self::Path(number) => *number == position,
-            Self::PathPattern(segments) => matches!(segments.get(position.wrapping_sub(1)), Some(Segment::Key { .. })),
-            Self::Host(_) | Self::Header(_) | Self::Query(_) | Self::Cookie(_) | Self::Json(_) => false,
-        }
-    }
-}
-
-/// Returns the parts of a path for a log, with `{key}` for each segment that may be a key.
-pub(crate) fn without_key<'a>(keys: &'a [KeySource], path: &'a str) -> impl Iterator<Item = &'a str> {
-    path.split_inclusive('/').enumerate().map(|(position, part)| {
-        match (keys.iter().any(|key| key.reads_segment(position)), part.ends_with('/')) {
-            (false, _) => part,
-            (true, false) => "{key}",
-            (true, true) => "{key}/",
-        }
-    })
 }
 
 /// Returns the reason why a text is no rule for the place of a key, as an error.

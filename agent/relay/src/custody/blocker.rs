@@ -7,19 +7,21 @@ use http::request::Parts;
 use statemachine_rules::range::format_hash;
 
 use super::{Custody, GateId, SLOW, WorkKind};
-use crate::key::{KeySource, without_key};
+use crate::key::Secrecy;
 
 /// The start of a request's method and path, without its key. It needs no allocation.
 #[derive(Clone, Copy)]
 pub(crate) struct Label([u8; 64]);
 
 impl Label {
-    pub fn of(head: &Parts, keys: &[KeySource]) -> Self {
-        let mut label = Self([b' '; _]);
+    pub const BLANK: Self = Self([b' '; _]);
+
+    pub fn of(head: &Parts, secrecy: Secrecy<'_>, key: Option<&[u8]>) -> Self {
+        let mut label = Self::BLANK;
         let mut rest = &mut label.0[..];
         let mut parts = [head.method.as_str(), " "]
             .into_iter()
-            .chain(without_key(keys, head.uri.path()));
+            .chain(secrecy.without_keys(head.uri.path(), key));
         parts.try_for_each(|part| rest.write_all(part.as_bytes())).ok();
         label
     }

@@ -175,6 +175,7 @@ pub(crate) fn error(status: StatusCode, why: &str, is_grpc: bool) -> Response<Bo
     match status {
         _ if !is_grpc => text(status, why),
         StatusCode::BAD_REQUEST => grpc_error(GRPC_INVALID_ARGUMENT, why),
+        StatusCode::FORBIDDEN => grpc_error(GRPC_PERMISSION_DENIED, why),
         StatusCode::NOT_FOUND => grpc_error(GRPC_NOT_FOUND, why),
         _ => grpc_error(GRPC_UNAVAILABLE, why),
     }

@@ -29,6 +29,15 @@ pub(super) fn has_unicode_escape(text: &[u8]) -> bool {
     escapes(text).any(|escape| matches!(escape, [b'u' | b'U', digits @ ..] if starts_with_hex(digits, 4)))
 }
 
+/// Decodes a path once, including each `%u00XX`.
+pub(super) fn decode_all_escapes(path: &[u8]) -> Cow<'_, [u8]> {
+    if !has_unicode_escape(path) {
+        return decode(path);
+    }
+    let path = String::from_utf8_lossy(path).replace("%u00", "%").replace("%U00", "%");
+    Cow::Owned(decode(path.as_bytes()).into_owned())
+}
+
 /// Returns true if a `%` begins no escape.
 pub(super) fn has_stray_percent(text: &[u8]) -> bool {
     escapes(text).any(|escape| !starts_with_hex(escape, 2))
@@ -55,13 +64,7 @@ pub(super) fn decode_text(text: &[u8]) -> Result<Vec<u8>, &'static str> {
 
 /// Returns true if a server might see a segment `..`: after it decodes, takes `\` for `/`, or cuts segments at `;`.
 pub(crate) fn may_climb(path: &str) -> bool {
-    let path = if has_unicode_escape(path.as_bytes()) {
-        Cow::Owned(path.replace("%u00", "%").replace("%U00", "%"))
-    } else {
-        Cow::Borrowed(path)
-    };
-
-    let decoded = decode(path.as_bytes());
+    let decoded = decode_all_escapes(path.as_bytes());
     let mut segments = decoded.split(|byte| matches!(byte, b'/' | b'\\'));
     segments.any(|segment| before(segment, b';') == b"..")
 }

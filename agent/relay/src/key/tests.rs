@@ -86,6 +86,21 @@ fn parameter_that_servers_never_reach_must_not_hide_another_key() {
     }
 }
 
+#[test]
+fn paths_that_only_resemble_a_prefix_are_not_below_it() {
+    for path in [
+        "/",
+        "/meshes/stop",
+        "/docs/mesh/stop",
+        "/docs/mesh;v=1",
+        "/docs//mesh",
+        "/a%2Fb/mesh",
+        "/a/../b",
+    ] {
+        assert!(!prefix::may_be_below("/mesh/", path, &HeaderMap::new()), "{path}");
+    }
+}
+
 fn decoded(text: &str) -> String {
     String::from_utf8_lossy(&decode(text.as_bytes())).into_owned()
 }
@@ -189,6 +204,9 @@ fn accepted(source: &str, target: &str, headers: &HeaderMap) -> Option<Vec<Strin
 const PATH_PIECES: &[&str] = &[
     "/", "/", "/a", "/b", "a", ".", "..", "/..", "%2e", ";", "%3B", "\\", "%5C", "%2F", "%u002e", "%u002f", "%25",
 ];
+const HOOK_PIECES: &[&str] = &[
+    "/", "/a", "/b", "a", "B", "%61", "%u0062", "/.", "/..", "%2e", ";", ";x", "\\", "%5C", "%2F", "/x",
+];
 const QUERY_PIECES: &[&str] = &[
     "a_b=1", "a_b", "A_B", "a.b", "a+b", "a[b", "a%5Fb", "=2", "=2", "&", "&", ";", "x", "[", "]", "[]", "+", "%00",
 ];
@@ -207,6 +225,17 @@ proptest! {
             if let Some(key) = accepted(&format!("path:{number}"), &path, &HeaderMap::new()) {
                 let at_server = segments.get(number - 1).filter(|segment| !segment.is_empty());
                 prop_assert_eq!(key.first(), at_server);
+            }
+        }
+    }
+
+    #[test]
+    fn no_server_reads_another_path_as_one_below_a_prefix(rest in text_of(HOOK_PIECES), steps in server_steps()) {
+        let path = format!("/{rest}");
+        let at_server = segments_at_server(&path, &steps).join("/").to_ascii_lowercase();
+        for prefix in ["/a", "/a/b"] {
+            if format!("/{at_server}/").starts_with(&format!("{prefix}/")) {
+                prop_assert!(prefix::may_be_below(prefix, &path, &HeaderMap::new()), "{prefix}");
             }
         }
     }

@@ -10,8 +10,8 @@ const KEY_BYTES_MAX: usize = 256;
 const SHOWN_MAX: usize = 20;
 const PERIOD: Duration = Duration::from_secs(30);
 
-/// The requests and the text of each key, by its hash.
-type Counts = BTreeMap<u64, (u64, Vec<u8>)>;
+/// The requests and the text of each key, by its hash. A secret key has no text.
+type Counts = BTreeMap<u64, (u64, Option<Vec<u8>>)>;
 
 pub(super) struct HotKeys {
     since: Instant,
@@ -36,9 +36,9 @@ impl HotKeys {
         }
     }
 
-    pub fn add(&mut self, now: Instant, hash: u64, key: &[u8]) {
+    pub fn add(&mut self, now: Instant, hash: u64, key: Option<&[u8]>) {
         self.advance(now);
-        let first = || (0, key[..key.len().min(KEY_BYTES_MAX)].to_vec());
+        let first = || (0, key.map(|key| key[..key.len().min(KEY_BYTES_MAX)].to_vec()));
         self.current.entry(hash).or_insert_with(first).0 += 1;
         if self.current.len() > KEYS_MAX {
             self.current.retain(|_, (count, _)| {
@@ -59,7 +59,11 @@ impl HotKeys {
         rows.sort_by_key(|(_, (count, _))| Reverse(*count));
         let mut table = "REQUESTS  HASH              KEY".to_owned();
         for (hash, (count, key)) in rows.into_iter().take(SHOWN_MAX) {
-            table += &format!("\n{count:<8}  {hash:016x}  {:?}", String::from_utf8_lossy(key));
+            let shown = match key {
+                Some(key) => format!("{:?}", String::from_utf8_lossy(key)),
+                None => "(secret)".to_owned(),
+            };
+            table += &format!("\n{count:<8}  {hash:016x}  {shown}");
         }
         table
     }
@@ -74,13 +78,14 @@ mod tests {
         let now = Instant::now();
         let mut keys = HotKeys::new(now);
         for hash in 1..50_000 {
-            keys.add(now, hash, &[b'x'; 4_096]);
+            keys.add(now, hash, Some(&[b'x'; 4_096]));
             if hash % 100 == 0 {
-                keys.add(now, 0, b"hot\n");
+                keys.add(now, 0, Some(b"hot\n"));
             }
             assert!(keys.current.len() <= KEYS_MAX);
         }
-        assert!(keys.current.values().all(|(_, key)| key.len() <= KEY_BYTES_MAX));
+        let mut texts = keys.current.values().filter_map(|(_, key)| key.as_ref());
+        assert!(texts.all(|key| key.len() <= KEY_BYTES_MAX));
         assert!(keys.table(now + PERIOD).lines().nth(1).unwrap().ends_with(r#""hot\n""#));
         assert_eq!(keys.table(now + 2 * PERIOD).lines().count(), 1);
     }

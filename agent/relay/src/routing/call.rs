@@ -28,6 +28,7 @@ pub(crate) struct Call {
     pub extensions: Extensions,
     pub upload: Upload,
     pub shape: Shape,
+    /// Blank until the key is known.
     pub label: Label,
     /// True if a reader may serve it, and if it is safe to repeat.
     pub is_read: bool,
@@ -106,6 +107,8 @@ impl Shape {
 /// The reason why a request gets no response from a service.
 pub(crate) enum Failure {
     Invalid(String),
+    /// Only the agent itself may call its path.
+    ReservedPath,
     /// It was forwarded to an agent that does not own its key.
     NotOwner(Fault),
     /// It is another peer's question whether this one lives.
@@ -161,7 +164,7 @@ impl Call {
                 is_get: head.method == Method::GET,
                 response_timeout,
             },
-            label: Label::of(&head, &rules.keys),
+            label: Label::BLANK,
             extensions: std::mem::take(&mut head.extensions),
             is_backlog,
             is_nested,

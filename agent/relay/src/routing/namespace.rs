@@ -20,18 +20,22 @@ use proto::v1::{
     watch_message::Message,
 };
 use statemachine_rules::{backoff::Backoff, requests::Rules};
-use tokio::time::sleep;
+use tokio::{
+    sync::Notify,
+    time::{sleep, timeout},
+};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::{
     proof::Proofs,
     rules::{CurrentRules, Role},
+    settings::NoKey,
 };
 
 /// The rules seldom change, so their watch needs few signs of life.
 const PROGRESS_EVERY: Duration = Duration::from_secs(10);
 const REOPEN_AFTER: Duration = Duration::from_secs(5);
-/// The pauses of a proxy that has started without the forwarding key.
+/// The pauses after a failure to get the forwarding key.
 const KEY_BACKOFF: Backoff = Backoff::from_secs(1, 30);
 /// The key changes only if the namespace is created again, or if the mesh loses the history in which it was made.
 const REFRESH_KEY_EVERY: Duration = Duration::from_secs(300);
@@ -74,6 +78,12 @@ impl Followed {
     pub fn key_rules(&self) -> impl Fn() -> Vec<String> + use<> {
         let rules = Arc::clone(&self.rules);
         move || rules.get().key_texts()
+    }
+
+    /// Returns a function that says if a key may show only as its hash, under the present key rules.
+    pub fn secret_keys(&self, no_key: NoKey) -> impl Fn(&[u8]) -> bool + Send + Sync + use<> {
+        let rules = Arc::clone(&self.rules);
+        move |key: &[u8]| rules.get().secrecy(no_key).is_secret(key)
     }
 }
 
@@ -143,27 +153,34 @@ impl Namespace {
     }
 
     async fn keep_current(self, rules: Arc<CurrentRules>, proofs: Arc<Proofs>) {
+        // The namespace may have been created again or restored, with another key. Python's workers refuse the old one.
+        let changed = Notify::new();
         let follow_rules = async {
             loop {
-                let error = self.watch_rules(&rules).await;
+                let error = self.watch_rules(&rules, &changed).await;
                 tracing::debug!(%error, "cannot watch the namespace's request rules");
                 sleep(REOPEN_AFTER).await;
             }
         };
         let follow_key = async {
-            let mut pause = KEY_BACKOFF.first;
+            let mut retry_after = (!proofs.has_key()).then_some(KEY_BACKOFF.first);
             loop {
-                sleep(if proofs.has_key() { REFRESH_KEY_EVERY } else { pause }).await;
-                if let Err(error) = proofs.fetch_key(&self.current_client(), &self.name).await {
-                    tracing::debug!(%error, "cannot get the forwarding key");
-                    pause = KEY_BACKOFF.after(pause);
-                }
+                // A change and the end of the pause both call for a fetch.
+                _ = timeout(retry_after.unwrap_or(REFRESH_KEY_EVERY), changed.notified()).await;
+
+                retry_after = match proofs.fetch_key(&self.current_client(), &self.name).await {
+                    Ok(()) => None,
+                    Err(error) => {
+                        tracing::debug!(%error, "cannot get the forwarding key");
+                        Some(retry_after.map_or(KEY_BACKOFF.first, |pause| KEY_BACKOFF.after(pause)))
+                    }
+                };
             }
         };
         tokio::join!(follow_rules, follow_key);
     }
 
-    async fn watch_rules(&self, rules: &CurrentRules) -> Error {
+    async fn watch_rules(&self, rules: &CurrentRules, changed: &Notify) -> Error {
         let mut watch = self.current_client().watch::<WatchNamespaces>(WatchNamespacesRequest {
             id: self.name.clone(),
             snapshot: true,
@@ -175,7 +192,11 @@ impl Namespace {
                 Ok(Event::Message { message, .. }) => {
                     if let Some(namespace) = namespace_in(message) {
                         rules.follow(&declared_rules(&namespace));
-                        self.has_overlap.store(has_overlap(&namespace), Ordering::Relaxed);
+                        let had_overlap = self.has_overlap.swap(has_overlap(&namespace), Ordering::Relaxed);
+                        if has_overlap(&namespace) && !had_overlap {
+                            tracing::info!("the namespace's hand-off has become `overlap`");
+                        }
+                        changed.notify_one();
                     }
                 }
                 Ok(Event::Interrupted { .. }) => {}

@@ -7,8 +7,9 @@ use parking_lot::RwLock;
 use proto::v1;
 use statemachine_rules::requests::{List, Rules, describe};
 
+use super::settings::NoKey;
 use crate::{
-    key::{self, KeySource, Message},
+    key::{self, KeySource, Message, Secrecy},
     rule::RequestRule,
 };
 
@@ -46,6 +47,13 @@ impl RequestRules {
         match &self.sole_key {
             Some(key) => Ok(Some(key.as_bytes().to_vec())),
             None => key::find(&self.keys, message),
+        }
+    }
+
+    pub fn secrecy(&self, no_key: NoKey) -> Secrecy<'_> {
+        Secrecy {
+            sources: &self.keys,
+            mints: no_key == NoKey::Mint,
         }
     }
 

@@ -19,6 +19,8 @@ pub struct Settings {
     pub drain: Duration,
     /// The longest wait from the end of a request to the start of its response.
     pub response_timeout: Duration,
+    /// The path of the service's hooks. A request for it, or for a path below it, gets 403.
+    pub refused_path: Option<String>,
 }
 
 /// The fate of a request without a key.

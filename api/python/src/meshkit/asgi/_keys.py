@@ -98,7 +98,7 @@ def _read(source: Place, sources: list[Place], request: Request, body: bytes | N
     source_names = [other.name.encode() for other in sources if other.kind == source.kind]
     match source.kind:
         case "host":
-            found = _certain(in_host(int(name), request))
+            found = _certain(in_host(source, request))
         case "path":
             found = _certain(in_path(source.segments or pattern_of(int(name)), request))
         case "header":

@@ -15,7 +15,7 @@ from meshkit.asgi._syntax import parse_pattern, parse_place
 
 Texts = tuple[str, ...]
 
-# This text stands for an empty list. It is no rule: a place has a colon, and a method is in upper case.
+# This text stands for an empty list. It is no rule: no place has this name, and a method is in upper case.
 _NONE = "none"
 _KEYS_MAX = 16
 _PATTERNS_MAX = 64

@@ -5,13 +5,16 @@ from typing import NamedTuple
 
 from meshkit.asgi._request import RESERVED_PREFIXES, Header
 
-_PLACE_FORMS = "write host:N, path:N, path:/PATTERN, header:NAME, query:NAME, cookie:NAME or json:/POINTER"
+_PLACE_FORMS = (
+    "write host, host:PATTERN, host:N, path:N, path:/PATTERN, header:NAME, query:NAME, cookie:NAME or json:/POINTER"
+)
 _PATTERN_FORMS = "write METHOD or METHOD:/PATH, such as GET:/pages. A space and HEADER=VALUE may follow"
 _KEY = "{key}"
 _POSITION_MAX = 2**32 - 1
 _POSITION = re.compile(r"\+?[0-9]+")
 # Clients write these characters without an escape, so a literal has one spelling.
 _LITERAL = re.compile(r"[\w.~@:-]*", re.ASCII)
+_LABEL = re.compile(r"\*|[\w-]+|[\w-]*\{key\}[\w-]*", re.ASCII)
 _INVALID_POINTER_ESCAPE = re.compile(r"~(?![01])")
 _HEADER_NAME = re.compile(r"[\w!#$%&'*+.^`|~-]+", re.ASCII)
 _HEADER_VALUE = re.compile(r"[!-~]+")
@@ -19,14 +22,14 @@ _METHOD_AND_PATH = re.compile(r"([A-Z]+)(?::(/[^\s?#]*))?")
 
 
 class KeySegment(NamedTuple):
-    """`{key}` in a path pattern, with the text around it, as in `@{key}.git`."""
+    """`{key}` in a pattern, with the text around it, as in `@{key}.git`."""
 
     prefix: bytes = b""
     suffix: bytes = b""
 
 
 Segment = KeySegment | bytes | None
-"""One segment of a path pattern: a part of the key, a literal text, or None for `*`."""
+"""One segment of a path pattern, or one label of a host pattern: a part of the key, a literal text, or None for `*`."""
 
 
 class Place(NamedTuple):
@@ -34,14 +37,14 @@ class Place(NamedTuple):
 
     kind: str
     name: str
-    """The canonical text after the colon."""
+    """The canonical text after the colon. It is empty for the whole host."""
     segments: tuple[Segment, ...] = ()
-    """Only `path:/PATTERN` has these."""
+    """Only `host:PATTERN` and `path:/PATTERN` have these."""
     pointer: tuple[str, ...] = ()
     """The unescaped tokens of `json:/POINTER` (RFC 6901)."""
 
     def __str__(self) -> str:
-        return f"{self.kind}:{self.name}"
+        return f"{self.kind}:{self.name}" if self.name else self.kind
 
 
 class Pattern(NamedTuple):
@@ -59,13 +62,20 @@ class Pattern(NamedTuple):
 
 
 def parse_place(text: str) -> Place:
+    if text == "host":
+        return Place(text, "")
+
     kind, _, name = text.partition(":")
     if not name:
         raise ValueError(_PLACE_FORMS)
 
     match kind:
+        case "host" if _KEY in name:
+            pattern = name.removesuffix(".")
+            return Place(kind, pattern.lower(), segments=_parse_labels(pattern))
         case "host":
-            return Place(kind, _parse_position(name, "labels count from 1: in acme.example.com, host:1 is acme"))
+            advice = "write host for the whole name, a pattern such as host:{key}.example.com"
+            return Place(kind, _parse_position(name, f"{advice}, or a label's number from 1"))
         case "path" if name.startswith("/"):
             pattern = name.rstrip("/")
             return Place(kind, pattern, segments=_parse_segments(pattern))
@@ -96,6 +106,16 @@ def _parse_position(number: str, advice: str) -> str:
     if not _POSITION.fullmatch(number) or not 1 <= int(number) <= _POSITION_MAX:
         raise ValueError(advice)
     return str(int(number))
+
+
+def _parse_labels(pattern: str) -> tuple[Segment, ...]:
+    labels = pattern.split(".")
+    if pattern.count(_KEY) != 1 or len(labels) == 1:
+        raise ValueError("a host's pattern has one {key} and a domain, as in host:{key}.example.com")
+    if not all(map(_LABEL.fullmatch, labels)):
+        why = "a label of a pattern is `*`, or has letters, digits, `-`, `_` and {key}"
+        raise ValueError(f"{why}. A pattern has no port")
+    return tuple(_parse_segment(label.lower()) for label in labels)
 
 
 def _parse_segments(pattern: str) -> tuple[Segment, ...]:
