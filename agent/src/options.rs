@@ -18,6 +18,9 @@ use crate::{
 
 /// Added to the time limits that the flags give, for the agent's own work.
 pub(crate) const MARGIN: Duration = Duration::from_secs(5);
+const DRAIN: Duration = Duration::from_secs(10);
+/// A kill loses data, whereas a slow request only cancels a move. This is the most that fits into the default of `--stop-timeout`.
+const SAVE: Duration = Duration::from_secs(20);
 /// Each process needs one of the 4,536 ports above Linux's range for outgoing connections.
 const KEYS_MAX: i64 = 4_000;
 const NOT_PER_KEY: [&str; 6] = ["per_shard", "upstream", "reads", "cache", "hooks", "shards_file"];
@@ -62,10 +65,10 @@ pub struct AgentOptions {
     #[arg(long, value_name = "PATH", requires = "store", value_parser = excluded_path)]
     #[arg(help_heading = "One process for each key")]
     pub(crate) exclude: Vec<FileName>,
-    /// Keep every state of a key's folder for this long
-    #[arg(long, value_name = "DURATION", default_value = "7d", value_parser = period)]
+    /// Keep every state of a key's folder for this long. The store remembers it for all agents [default: what the store remembers, or 7d]
+    #[arg(long, value_name = "DURATION", value_parser = period)]
     #[arg(requires = "store", help_heading = "One process for each key")]
-    pub(crate) history: Duration,
+    pub(crate) history: Option<Duration>,
     /// Create the folder of this database in {dir} before each start. The database follows its key without this flag too
     #[arg(
         long,
@@ -172,9 +175,9 @@ pub(crate) struct RoutingOptions {
     /// The longest wait for a key's owner
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration, help_heading = "Routing")]
     pub hold: Duration,
-    /// The longest wait for running requests at a move, and for a process after SIGTERM. An idle key's process gets at least 5m
-    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = duration, help_heading = "Hand-over")]
-    pub drain: Duration,
+    /// The longest wait for running requests at a move [default: 10s], and for a process after SIGTERM [default: 20s]. An idle key's process gets at least 5m
+    #[arg(long, value_name = "DURATION", value_parser = duration, help_heading = "Hand-over")]
+    drain: Option<Duration>,
     /// The longest wait for running requests after SIGTERM [default: 25s, or 5s more than --drain]
     #[arg(long, value_name = "DURATION", value_parser = positive_duration, help_heading = "Shutdown")]
     stop_timeout: Option<Duration>,
@@ -288,8 +291,18 @@ impl RoutingOptions {
         !self.key.is_empty()
     }
 
+    /// Returns the longest wait for running requests.
+    pub fn drain(&self) -> Duration {
+        self.drain.unwrap_or(DRAIN)
+    }
+
+    /// Returns the longest wait for a process after its stop signal.
+    pub fn time_to_save(&self) -> Duration {
+        self.drain.unwrap_or(SAVE)
+    }
+
     pub fn stop_timeout(&self) -> Duration {
-        self.stop_timeout.unwrap_or(STOP_WITHIN.max(self.drain + MARGIN))
+        self.stop_timeout.unwrap_or(STOP_WITHIN.max(self.drain() + MARGIN))
     }
 
     /// Returns the rules that the flags give. The namespace may declare more.
@@ -306,7 +319,7 @@ impl RoutingOptions {
             preflight: Preflight::ByPath,
             requests_max: 0,
             hold: self.hold,
-            drain: self.drain,
+            drain: self.drain(),
             response_timeout: self.response_timeout,
         }
     }

@@ -184,6 +184,22 @@ def test_idle_process_may_save_for_longer_than_the_drain(service: Service) -> No
 
 
 @pytest.mark.long
+def test_save_of_12_seconds_survives_the_stop_of_the_agent(service: Service) -> None:
+    owner, other = start_pair(service)
+    assert count(owner) == 1
+    blocker = service.folder / f"slow-save-{pid_of(owner, 'k')}"
+    blocker.touch()
+    owner.process.terminate()
+    wait_for(lambda: states(owner)["k"] == "stopping")
+
+    with ThreadPoolExecutor() as clients:
+        waiting = clients.submit(count, other)
+        assert not wait([waiting], timeout=12).done
+        blocker.unlink()
+    assert (waiting.result(), owner.process.wait(PATIENCE)) == (2, 0)
+
+
+@pytest.mark.long
 def test_new_key_does_not_wait_for_slow_saves_beside_an_idle_one(service: Service) -> None:
     agent = start_owner(service, "--max-keys", "2", "--idle", "30d")
     slow = pid_of(agent, "slow")
@@ -232,7 +248,7 @@ def test_no_shard_moves_once_the_hand_off_has_become_overlap(service: Service) -
     pid = pid_of(owner, "k")
     service.mesh.cli("namespaces", "policy", service.name, "--hand-off", "overlap", "--yes")
     wait_for(lambda: "hand-off has become `overlap`" in other.log.read_text())
-    service.move(other)
+    service.mesh.cli("peers", "drain", owner.name, "--yes")
     service.wait_for_finding("would give a key two processes")
     assert (pid_of(other, "k"), service.shards()[0].owner) == (pid, owner.name)
 
@@ -257,7 +273,8 @@ def test_failing_key_is_backed_off_alone_and_shows_in_the_status(service: Servic
         return next((one for one in findings if one.service == service.name and "2 keys" in one.summary), None)
 
     found = wait_for(finding)
-    assert (found.name, found.severity, found.detail) == ("KEYS_FAILING", "warning", f"2 on {owner.name}")
+    assert (found.name, found.severity) == ("KEYS_FAILING", "warning")
+    assert f" on {owner.name}: it exited with code" in found.detail
     assert (pid_of(other, "neighbour"), ownership(service)) == (neighbour, shards)
 
 

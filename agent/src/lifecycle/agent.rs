@@ -88,13 +88,14 @@ pub async fn run_agent(client: Client, mut options: AgentOptions) -> Result<u8> 
         Mode::PerKey | Mode::PerShard | Mode::Workers => None,
     };
     let limits = Limits {
-        drain: options.routing.drain,
+        drain: options.routing.drain(),
         settle: options.settle,
         exits_first: mode.exits_first(),
     };
     let custody = Custody::new(&namespace.name, namespace.is_exclusive, limits);
     let settings = Settings {
         command: options.command.clone(),
+        save: options.routing.time_to_save(),
         health: options.health.settings(),
         checks_listener: !options.allows(Allowance::AnyListener),
         shards: mode.shard_filter(&options),

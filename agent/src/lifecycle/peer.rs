@@ -22,7 +22,7 @@ pub(super) fn endpoint(options: &AgentOptions, own: SocketAddr) -> String {
 
 /// Describes the peer, apart from its request rules.
 pub(super) fn describe_peer(client: &Client, options: &AgentOptions, own: SocketAddr) -> Join {
-    let restart = 3 * options.routing.drain + options.settle + options.health.start_timeout;
+    let restart = 3 * options.routing.time_to_save() + options.settle + options.health.start_timeout;
     let mut join = Peer::join(&options.service, endpoint(options, own))
         .client(client.clone())
         .zone(options.zone.clone().unwrap_or_default())

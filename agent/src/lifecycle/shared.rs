@@ -108,7 +108,7 @@ impl Agent {
 
         // Any signal can be an image's stop signal, as `SIGUSR1` is HAProxy's.
         let outcome = match outcome {
-            Err(Ending::Exited(0)) if has_forwarded_within(routing.drain) => {
+            Err(Ending::Exited(0)) if has_forwarded_within(routing.drain()) => {
                 tracing::info!("the service has exited cleanly after a signal: stopping");
                 service.stop(Reason::Awaited).await;
                 Ok(self.hand_over(&member, &departure, Some(&server), signals).await)
@@ -135,7 +135,7 @@ impl Agent {
                 member.mark_failed_because(&format!("it has failed its health checks: {why}"));
                 if responds {
                     // The shards that remain after an error or the time limit are freed below.
-                    timeout(routing.drain, member.stop()).await.ok();
+                    timeout(routing.drain(), member.stop()).await.ok();
                 }
                 (Ok(1), if responds { Reason::Awaited } else { Reason::Hung })
             }

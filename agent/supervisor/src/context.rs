@@ -7,6 +7,7 @@ use std::{
         atomic::{AtomicU8, Ordering},
     },
     thread::available_parallelism,
+    time::Duration,
 };
 
 use agent_relay::custody::Custody;
@@ -41,6 +42,8 @@ pub const NUMBERS_CHANGE: &str =
 pub struct Settings {
     /// The program and its arguments, with their placeholders.
     pub command: Vec<String>,
+    /// The time that a process has to exit after its stop signal.
+    pub save: Duration,
     /// The health checks of a process that takes requests.
     pub health: Health,
     /// True if a process fails unless only it listens on its port, and only on loopback.
@@ -139,7 +142,8 @@ impl Context {
     pub(crate) fn policy(&self, on_demand: Option<OnDemand>) -> Policy {
         Policy {
             turns: available_parallelism().map_or(1, NonZero::get),
-            drain: self.custody.limits.drain,
+            save: self.settings.save,
+            pace: self.custody.limits.drain,
             on_demand,
         }
     }

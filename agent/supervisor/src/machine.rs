@@ -44,7 +44,9 @@ pub(crate) struct Policy {
     /// The number of processes that may start at once.
     pub turns: usize,
     /// The time that a process has to exit after its stop signal.
-    pub drain: Duration,
+    pub save: Duration,
+    /// The time over which the stop signals for a process's descendants are spread. It is at most `save`.
+    pub pace: Duration,
     /// Present if a request starts its subject's process.
     pub on_demand: Option<OnDemand>,
 }
@@ -274,7 +276,7 @@ impl<S: Ord + Clone> Machine<S> {
 
     /// Notes the present end of the lease.
     pub fn set_lease(&mut self, now: Duration, until: Duration) {
-        self.lease.set(now, until, self.policy.drain);
+        self.lease.set(now, until, self.policy.save);
         self.advance(now);
     }
 

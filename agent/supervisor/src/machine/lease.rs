@@ -30,8 +30,8 @@ pub(super) struct Lease {
 }
 
 impl Lease {
-    /// Takes the time that is left after a renewal for the lease's length. No process needs more notice than `drain`.
-    pub fn set(&mut self, now: Duration, until: Duration, drain: Duration) {
+    /// Takes the time that is left after a renewal for the lease's length. No process needs more notice than its time to `save`.
+    pub fn set(&mut self, now: Duration, until: Duration, save: Duration) {
         // The same end can differ by the time between the readings of two clocks.
         if until.abs_diff(self.until) < Duration::from_millis(10) {
             return;
@@ -42,7 +42,7 @@ impl Lease {
             .saturating_sub(ELECTION_WITHIN)
             .clamp(length / NOTICE_DIVISOR_MAX, length / NOTICE_DIVISOR);
         self.until = until;
-        self.ending_from = until - notice.min(drain);
+        self.ending_from = until - notice.min(save);
     }
 
     pub fn allows_starts(&self) -> bool {

@@ -108,7 +108,7 @@ impl<S: Ord + Clone> Machine<S> {
             Reason::Awaited => REQUESTS_WITHIN,
             Reason::Idle | Reason::Hung | Reason::Lost => Duration::ZERO,
         };
-        let drain = self.policy.drain;
+        let save = self.policy.save;
 
         self.runs.change(id, |run| match (&mut run.stop, &mut run.phase) {
             (None, _) => {
@@ -121,7 +121,7 @@ impl<S: Ord + Clone> Machine<S> {
                 if (stop.reason, reason) == (Reason::Idle, Reason::Awaited) =>
             {
                 stop.reason = reason;
-                *at = (*at).min(now + drain);
+                *at = (*at).min(now + save);
             }
             (Some(_), _) => {}
         });
@@ -145,12 +145,12 @@ impl<S: Ord + Clone> Machine<S> {
 
     /// Returns the time that a process has to save, and the name of that limit.
     fn time_to_save(&self, reason: Reason) -> (&'static str, Duration) {
-        let drain = self.policy.drain;
+        let save = self.policy.save;
         match reason {
-            Reason::Idle => ("the limit for an idle process", drain.max(IDLE_SAVE_WITHIN)),
-            Reason::Hung => ("the limit for a hung process", drain.min(HUNG_SAVE_WITHIN)),
+            Reason::Idle => ("the limit for an idle process", save.max(IDLE_SAVE_WITHIN)),
+            Reason::Hung => ("the limit for a hung process", save.min(HUNG_SAVE_WITHIN)),
             // If the lease is renewed meanwhile, the process has all of this.
-            Reason::Awaited | Reason::LeaseEnding | Reason::Lost => ("--drain", drain),
+            Reason::Awaited | Reason::LeaseEnding | Reason::Lost => ("--drain", save),
         }
     }
 
@@ -160,7 +160,7 @@ impl<S: Ord + Clone> Machine<S> {
             unreachable!("a draining run has no stop");
         };
         let (_, at_least) = self.time_to_save(stop.reason);
-        let mut pace = at_least.min(self.policy.drain);
+        let mut pace = at_least.min(self.policy.pace);
         if stop.reason == Reason::LeaseEnding {
             pace = pace.min(self.lease.until.saturating_sub(now));
         }

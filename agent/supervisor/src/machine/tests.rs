@@ -27,7 +27,8 @@ fn policies() -> impl Strategy<Value = Policy> {
     });
     (1..4_usize, prop::option::weighted(0.8, on_demand)).prop_map(|(turns, on_demand)| Policy {
         turns,
-        drain: ms(10_000),
+        save: ms(20_000),
+        pace: ms(10_000),
         on_demand,
     })
 }

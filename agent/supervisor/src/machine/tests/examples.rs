@@ -23,7 +23,8 @@ fn world(places: usize, awake: u8, behaviours: Vec<Behaviour>) -> World {
     };
     let policy = Policy {
         turns: 2,
-        drain: ms(10_000),
+        save: ms(20_000),
+        pace: ms(10_000),
         on_demand: Some(on_demand),
     };
 

@@ -162,10 +162,10 @@ impl World {
                 }
             }
             Input::Move(subject) => {
-                let drain = self.policy.drain;
+                let save = self.policy.save;
                 if let Some((_, life)) = self.life_of(subject) {
                     life.is_doomed = true;
-                    life.may_save_until = life.may_save_until.map(|until| until.min(now + drain));
+                    life.may_save_until = life.may_save_until.map(|until| until.min(now + save));
                 }
                 self.machine.stop(now, subject..=subject, Reason::Awaited);
             }
@@ -455,7 +455,7 @@ impl World {
         for subject in 0..u8::try_from(self.behaviours.len()).unwrap() {
             self.take(Input::Move(subject));
         }
-        self.pass(4 * self.policy.drain);
+        self.pass(4 * self.policy.save);
         assert!(self.lives.is_empty(), "rule 5: a stop never ends");
     }
 }
