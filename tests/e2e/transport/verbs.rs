@@ -423,6 +423,8 @@ fn request_for(rpc: &str, peer: &str) -> Value {
         "Reseed" => json!({ "id": "dev-1", "confirm": "dev-1" }),
         "SetNamespacePolicy" => json!({ "id": peer, "policy": { "step": "90s" } }),
         "MoveShard" => json!({ "namespace": peer, "shard": 0, "to": peer }),
+        "ListKeyAgents" => json!({ "namespace": peer }),
+        "RestartKey" | "StopKey" => json!({ "namespace": peer, "keyHash": "00000000000000ff" }),
         _ if fields.contains("shard") => json!({ "namespace": peer, "shard": 0 }),
         _ if fields.contains("id") => json!({ "id": peer }),
         _ => json!({}),
