@@ -180,7 +180,7 @@ def test_server_in_the_sandbox_of_the_manual_sees_nothing_else_and_saves(service
     port = free_port()
     changes = {
         "\\\n": "",
-        "--service plugins": f"--service {service.name} --key path:1 --idle 1s",
+        "--service plugins": f"--service {service.name} --key path:1 --idle 1s --linger 200ms",
         ":8080": f"{HOST}:{port}",
         "s3://bucket": f"file://{service.folder}",
         "$PATH": os.environ["PATH"],

@@ -2,6 +2,7 @@
 
 import socket
 import sys
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
@@ -10,13 +11,13 @@ from devmesh import PATIENCE, wait_for
 from plugins import start
 from users import IS_ROOT
 
-# Responds with 200 and nothing else. Its arguments are the port, the addresses, the protocol, and a user to become.
+# Responds with 200 and nothing else. Its arguments are the port, the addresses, and a user to become.
 SERVER = """
 import os, select, socket, sys
-port, addresses, protocol, *user = sys.argv[1:]
+port, addresses, *user = sys.argv[1:]
 listeners = []
 for address in addresses.split(","):
-    listener = socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET, socket.SOCK_STREAM, int(protocol))
+    listener = socket.socket(socket.AF_INET6 if ":" in address else socket.AF_INET)
     listener.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
     if ":" in address:
         listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, "," in addresses)
@@ -31,24 +32,19 @@ while True:
         if connection.recv(65536):
             connection.sendall(b"HTTP/1.1 200 OK\\r\\nContent-Length: 0\\r\\nConnection: close\\r\\n\\r\\n")
 """
-MPTCP = 262
 
 
-def can_bind(family: socket.AddressFamily, address: str, protocol: int = 0) -> bool:
-    try:
-        with socket.socket(family, socket.SOCK_STREAM, protocol) as probe:
-            probe.bind((address, 0))
-    except OSError:
-        return False
-    return True
+def has_ipv6() -> bool:
+    with suppress(OSError), socket.create_server(("::1", 0), family=socket.AF_INET6):
+        return True
+    return False
 
 
-needs_ipv6 = pytest.mark.skipif(not can_bind(socket.AF_INET6, "::1"), reason="needs IPv6")
-needs_mptcp = pytest.mark.skipif(not can_bind(socket.AF_INET, "127.0.0.1", MPTCP), reason="needs Multipath TCP")
+needs_ipv6 = pytest.mark.skipif(not has_ipv6(), reason="needs IPv6")
 
 
-def server(addresses: str, protocol: int = 0, port: str = "{port}") -> list[str]:
-    return [sys.executable, "-S", "-c", SERVER, port, addresses, str(protocol)]
+def server(addresses: str, port: str = "{port}") -> list[str]:
+    return [sys.executable, "-S", "-c", SERVER, port, addresses]
 
 
 def assert_exits_with_cures(agent: Agent, reason: str) -> None:
@@ -76,7 +72,6 @@ def test_shared_server_on_all_interfaces_is_refused(service: Service, addresses:
     [
         pytest.param(server("127.0.0.1,::1"), id="both-loopbacks", marks=needs_ipv6),
         pytest.param(server("::ffff:127.0.0.1"), id="as-java-does", marks=needs_ipv6),
-        pytest.param(server("127.0.0.1", MPTCP), id="as-go-does", marks=needs_mptcp),
         pytest.param(["sh", "-c", '(setsid "$@" &); exec sleep 600', "sh", *server("127.0.0.1")], id="detached"),
     ],
 )

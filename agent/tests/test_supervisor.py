@@ -184,7 +184,8 @@ def test_command_restarts_only_after_all_descendants_of_its_killed_keeper(servic
     assert (service.lines("overlaps"), is_running(sentinel)) == ([], True)
     # The proof is valid again once the second keeper has ended its command.
     agent.process.kill()
-    wait_for(lambda: any("the mesh knows" in line for line in service.lines("run/sentinel.log")))
+    log = service.run_folder / "sentinel.log"
+    wait_for(lambda: log.exists() and "the mesh knows" in log.read_text())
     assert not any(map(is_running, escaped(service, 2)))
 
 
@@ -203,7 +204,7 @@ def test_descendants_die_with_agent_and_keeper_and_no_exit_is_reported(service: 
     os.kill(keeper, SIGKILL)
     agent.process.kill()
     wait_for(lambda: not any(map(is_running, escaped(service, 1))))
-    wait_for(lambda: not list(service.folder.glob("run/*.proof")))
+    wait_for(lambda: not list(service.run_folder.glob("*.proof")))
     assert "has exited" not in service.mesh.cli("audit", "list", "--target", f"peer/{agent.name}", "-o", "json")
 
 
