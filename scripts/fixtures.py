@@ -3,10 +3,10 @@
 
 Run it once for each release, after scripts/released.sh, which builds that release's programs. They write everything here: a
 mesh is created, every command is applied once and refused once, and the resulting files are kept. A second mesh has two
-regions and a witness, a third has running peers, a fourth has had outages, and a fifth has a store of keys' databases.
+regions and a witness, a third has running peers, a fourth has had outages, and a fifth has a store of keys' folders.
 Tests only read the files. This script refuses to replace an existing folder.
 
-  scripts/fixtures.py            takes about 15 minutes; needs Python 3.10, cargo, git, openssl and Litestream
+  scripts/fixtures.py            takes about 15 minutes; needs Python 3.10, cargo, git and openssl
 """
 
 import contextlib

@@ -7,6 +7,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    fs,
     process::Command,
 };
 
@@ -36,6 +37,9 @@ print(json.dumps([text for (text,) in database.execute("SELECT text FROM notes O
 struct Content {
     /// The acknowledged notes, by key and by database.
     notes: BTreeMap<String, BTreeMap<String, Vec<String>>>,
+    /// The acknowledged uploads, by key and by path. 0.5.0 stored none.
+    #[serde(default)]
+    uploads: BTreeMap<String, BTreeMap<String, String>>,
     /// The keys with a put that no agent has taken.
     waiting: BTreeSet<String>,
 }
@@ -88,7 +92,7 @@ fn store_flag(folder: &Folder) -> String {
     format!("--store file://{}", folder.path("store").display())
 }
 
-/// Compares the output of `mesh databases list`, and of `mesh databases get` for each database.
+/// Compares the output of `mesh databases list`, and of `mesh databases get` for each database and upload.
 fn store_has(folder: &Folder, content: &Content) {
     let store = store_flag(folder);
     let listed = folder.run(&format!("databases list {store} -o json"));
@@ -111,6 +115,21 @@ fn store_has(folder: &Folder, content: &Content) {
         python.args(["-S", "-c", READ_NOTES]).arg(folder.path("fetched.db"));
         let found: Vec<String> = serde_json::from_str(&ended_well(python, &get)).unwrap();
         assert_eq!(&found, notes, "{file} of {key}");
+    }
+
+    for (key, uploads) in &content.uploads {
+        folder
+            .run(&format!("databases get {key} fetched --folder {store}"))
+            .ok()
+            .unwrap();
+        let fetched = folder.path("fetched");
+        for (file, text) in uploads {
+            assert!(
+                fs::read_to_string(fetched.join(file)).unwrap() == *text,
+                "{file} of {key}"
+            );
+        }
+        fs::remove_dir_all(fetched).unwrap();
     }
 }
 
