@@ -306,7 +306,8 @@ def test_recipe_gives_one_tenant_its_secret_its_version_and_a_job(service: Servi
         ("localhost:8080", f"{HOST}:{port}"),
     ]:
         page = page.replace(printed, local)
-    listing, why, restart_and_stop, script, launch, create, upgrade, job = re.findall(r"```sh\n(.*?)```", page, re.S)
+    blocks = re.findall(r"```sh\n(.*?)```", page, re.DOTALL)
+    listing, why, restart_and_stop, script, launch, create, upgrade, job = blocks
 
     def shell(commands: str) -> str:
         env = {**os.environ, "PATH": f"{PROGRAMS}:{os.environ['PATH']}", "MESH_CONTEXT": str(service.mesh.context)}
