@@ -113,9 +113,9 @@ async fn update(client: &Client, args: &Args, document: &mut Document) -> Result
 
     let is_encrypted = !args.encrypt_to.is_empty();
     if is_encrypted {
-        let mut content = encrypted::encrypt(File::open(&finished)?, &args.encrypt_to)?;
-        finished = scratch.path().join("encrypted");
-        io::copy(&mut content, &mut File::create(&finished)?)?;
+        let plain = std::mem::replace(&mut finished, scratch.path().join("encrypted"));
+        encrypt(&plain, &finished, &args.encrypt_to)
+            .map_err(|error| Failure::usage(format!("cannot encrypt the records: {error}"), ""))?;
     }
 
     let file = ArchiveFile::store(&args.folder, &finished, &contents, is_encrypted)?;
@@ -192,6 +192,11 @@ async fn export(client: &Client, after_revision: u64, epoch: u64, path: &Path) -
         last: report.last_revision,
         head: report.head,
     })
+}
+
+fn encrypt(plain: &Path, target: &Path, recipients: &[String]) -> io::Result<()> {
+    let mut content = encrypted::encrypt(File::open(plain)?, recipients)?;
+    io::copy(&mut content, &mut File::create(target)?).map(drop)
 }
 
 /// Returns the number of revisions that the mesh has deleted.

@@ -112,7 +112,11 @@ impl ArchiveFile {
     /// Opens the export in the file. An encrypted file needs `identity`, the file of its private key.
     pub fn open(&self, identity: Option<&Path>) -> io::Result<impl BufRead + use<>> {
         let plain = plain_content(File::open(&self.path)?, identity)?;
-        Ok(BufReader::new(GzDecoder::new(plain)))
+        let mut export = BufReader::new(GzDecoder::new(plain));
+
+        // A wrong key shows at the first read.
+        export.fill_buf()?;
+        Ok(export)
     }
 }
 
@@ -193,7 +197,7 @@ fn for_each_block(path: &Path, mut visit: impl FnMut(&[u8]) -> Result<(), Failur
 pub fn unreadable(path: &Path, error: &io::Error) -> Failure {
     Failure::usage(
         format!("cannot read {}: {error}", path.display()),
-        "name the folder of an audit archive, such as `audit` beside the backups",
+        "name the folder of an audit archive, such as `audit` beside the backups, and its key if it is encrypted",
     )
 }
 

@@ -295,6 +295,8 @@ fn audit_records_outlive_failures_of_the_archive_old_backups_and_the_mesh() {
 
     let without_key = "mesh audit export all.jsonl --archive audit";
     operator.assert_fails(without_key, 2, "it is encrypted with age");
+    let wrong_key = format!("age-keygen --output other.key && {without_key} --identity other.key");
+    operator.assert_fails(&wrong_key, 2, "its key if it is encrypted");
     let report = operator.play(BACKUPS, "The audit archive");
     assert!(report.contains("at the mesh's beginning") && report.contains("signed through"));
     operator.run("grep -q namespace/orders last-year.jsonl && grep -q namespace/carts last-year.jsonl");
