@@ -10,6 +10,7 @@ use std::{
     time::Duration,
 };
 
+use api_client::shards::key_hash;
 use harness::{Mesh, Network, Programs, Running, S3Server, SOON, Signal, s3_front::S3Front, wait_until};
 use rand::{RngExt as _, rngs::StdRng, seq::SliceRandom as _};
 use rustix::process::{Pid, kill_process};
@@ -107,7 +108,10 @@ impl Launcher<'_> {
             command.arg(format!("--idle={}s", IDLE.as_secs()));
         }
         let folder = if service == CONTROL {
-            machine.disk.join("control/{key}")
+            // A key's process can create nothing beside the agent's token and state.
+            let parent = machine.disk.join("control");
+            fs::create_dir_all(&parent).map_err(Error::file(&parent))?;
+            parent.join("{key}")
         } else {
             command.args(["--store", &self.front.url(service.name)]);
             command.arg(format!("--history={}s", HISTORY.as_secs()));
@@ -147,7 +151,9 @@ impl Machine {
 
     /// Fails unless the key's folder is on this machine's disk. Otherwise the loss of the disk would test nothing.
     pub fn require_folder(&self, key: Key) -> Result<()> {
-        let folder = self.disk.join(format!("state/folders/{key}.0/dir"));
+        let hash = key_hash(key.name.as_bytes());
+        let folders = self.disk.join("state/folders").join(key.service.name);
+        let folder = folders.join(format!("{hash:016x}.0/dir"));
         if !folder.is_dir() {
             return Err(Error::NoEffect(format!("{} is missing", folder.display())));
         }
