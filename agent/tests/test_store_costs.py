@@ -157,6 +157,38 @@ def test_history_is_deleted_after_its_period_and_each_key_stays_whole(local_site
 
 
 @pytest.mark.long
+def test_store_remembers_the_period_of_its_history_for_all_agents(local_sites: Sites) -> None:
+    def remembered_ms() -> list[str]:
+        return [path.name.split(".")[1] for path in local_sites.objects("identity/history.*")]
+
+    def has_film() -> bool:
+        return bool(local_sites.objects("keys/k/data/**/*"))
+
+    # The owner's own period is short, and a later agent has been given a long one.
+    owner = local_sites.start_owner("a", "--history", "1s", "--idle", "200ms")
+    wait_for(lambda: remembered_ms() == ["1000"])
+    later = local_sites.start("b", "--history", "30d")
+    wait_for(lambda: remembered_ms() == [str(30 * 86_400_000)])
+    assert later.stop() == 0
+
+    local_sites.service.wait_for_owners(owner)
+    upload(owner, "film", os.urandom(3_000_000))
+    upload(owner, "film", b"cut")
+    wait_until_asleep(owner)
+    # The owner sweeps every second.
+    with pytest.raises(AssertionError):
+        wait_for(lambda: not has_film(), 5)
+    assert owner.stop() == 0
+
+    # An agent without the flag follows the store, here to a period that a test can wait for.
+    [record] = local_sites.objects("identity/history.*")
+    record.rename(record.with_name("history.1000.00000000"))
+    local_sites.start_owner("c")
+    wait_for(lambda: not has_film())
+    assert remembered_ms() == ["1000"]
+
+
+@pytest.mark.long
 def test_folder_with_nearly_the_most_entries_is_stored(local_sites: Sites, tmp_path: Path) -> None:
     """A snapshot opens each file, and must not take that for a change."""
     for number in range(150):

@@ -41,8 +41,8 @@ pub struct Settings {
     pub excluded: Vec<FileName>,
     /// The files whose folders must exist when a process starts.
     pub expected: Vec<FileName>,
-    /// The period in which every state is kept.
-    pub history: Duration,
+    /// The period in which every state is kept. The store remembers it for the agents that are given none.
+    pub history: Option<Duration>,
     /// The longest time for which output waits for a store that makes no progress.
     pub patience: Duration,
     /// Runs Litestream for a key that 0.5.0 has stored.
@@ -54,7 +54,7 @@ pub struct Folders {
     pub(crate) store: Store,
     pub(crate) identity: Identity,
     pub(crate) cache: Arc<Cache>,
-    pub(crate) history: Duration,
+    pub(crate) history: Option<Duration>,
     patience: Duration,
     pub(crate) run_program: RunProgram,
     /// The latest orders that a final piece is known to have taken. Their objects only wait for their deletion.

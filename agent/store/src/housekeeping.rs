@@ -3,6 +3,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     convert::Infallible,
+    future::pending,
     sync::Arc,
     time::Duration,
 };
@@ -19,7 +20,7 @@ use crate::{
     history::{Pieces, State},
     layout::{IDENTITY, KEYS, Kind, ORDERS, Order, OrderKind, RELEASES},
     objects::PAGE_OBJECTS,
-    off_runtime,
+    off_runtime, period,
     prune::{LONG_AGO, find_floor, prune},
     tree::Tree,
 };
@@ -57,6 +58,7 @@ impl Folders {
             never = self.run_errands(looks.clone(), &owns, take_orders) => never,
             never = self.clear_taken_orders(looks.clone()) => never,
             never = self.follow_notices(looks) => never,
+            never = self.remember_period() => never,
             never = self.keep_sweeping(&owns) => never,
             never = self.keep_probing() => never,
         }
@@ -153,7 +155,7 @@ impl Folders {
             };
             self.store.write(&notice.to_string(), "").await?;
             self.drop_deleted(&BTreeSet::from([order.key.clone()])).await?;
-            prune(&self.store, &order.key, self.history).await?;
+            prune(&self.store, &order.key, self.period().await?).await?;
         }
         self.store.delete(vec![order.to_string()]).await
     }
@@ -237,12 +239,41 @@ impl Folders {
         let step = pieces.find(|piece| piece.time_ms < since_ms).await?;
         Ok(match step.map(|step| step.piece) {
             Some(piece) => piece.kind == Kind::Deletion && piece.time_ms >= since_ms,
-            None => time > self.history.max(LONG_AGO),
+            None => time > self.period().await?.max(LONG_AGO),
         })
     }
 
+    async fn period(&self) -> Result<Duration> {
+        period::read(&self.store, self.history).await
+    }
+
+    /// Makes the store remember this agent's period, once. A later agent may be given another one.
+    async fn remember_period(&self) -> Infallible {
+        while let Some(own) = self.history {
+            let remembered = async {
+                self.identity.check().await?;
+                period::remember(&self.store, own).await
+            };
+            // The syncs and starts of keys report a store that fails.
+            if remembered.await.is_ok() {
+                break;
+            }
+            sleep(LOOK_EVERY).await;
+        }
+        pending().await
+    }
+
+    async fn pause_between_sweeps(&self) -> Duration {
+        let period = match self.history {
+            Some(own) => own,
+            // A wrong guess only changes the time of the next sweep.
+            None => self.period().await.unwrap_or(period::DEFAULT),
+        };
+        (period / SWEEPS_IN_PERIOD).max(SWEEP_PAUSE_MIN)
+    }
+
     async fn keep_sweeping(&self, owns: impl Fn(&KeyName) -> bool) -> Infallible {
-        let pause = (self.history / SWEEPS_IN_PERIOD).max(SWEEP_PAUSE_MIN);
+        let pause = self.pause_between_sweeps().await;
         sleep(pause.min(FIRST_SWEEP_WITHIN).mul_f64(rand::random_range(0.5..1.0))).await;
         loop {
             if let Err(error) = self.sweep(&owns).await {
@@ -252,7 +283,7 @@ impl Folders {
                     "cannot delete expired history"
                 );
             }
-            sleep(pause).await;
+            sleep(self.pause_between_sweeps().await).await;
         }
     }
 
@@ -266,7 +297,9 @@ impl Folders {
                 .iter()
                 .filter_map(|folder| KeyName::parse(folder.name.strip_prefix(KEYS)?));
             let keys = Vec::from_iter(keys.filter(&owns));
-            let pruned = stream::iter(keys).map(async |key| prune(&self.store, &key, self.history).await);
+
+            let period = self.period().await?;
+            let pruned = stream::iter(keys).map(async |key| prune(&self.store, &key, period).await);
             let pruned = pruned.buffer_unordered(KEYS_AT_ONCE);
             result = pruned.fold(result, async |all, one| one.and(all)).await;
         }

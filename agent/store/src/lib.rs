@@ -6,7 +6,7 @@
 //! - `capture` takes such snapshots, and `gate` holds output back until the `syncer` has stored one.
 //! - `run` has the rules by which two owners of a key cannot undo each other's writes. Start there.
 //! - `tree` is a folder's state, `piece` its stored form, and `layout` names the `objects`.
-//! - `history` finds a state, `restore` makes a folder of it, and `prune` deletes what has expired.
+//! - `history` finds a state, `restore` makes a folder of it, and `prune` deletes what is older than the `period`.
 //! - `folders` is the interface for an agent, and [`operator`] that for `mesh databases`.
 //!
 //! This crate must not parse a service's files, and knows of the mesh only a [`Claim`] and a [`Bind`].
@@ -31,6 +31,7 @@ mod objects;
 pub mod operator;
 mod orders;
 mod outgoing;
+mod period;
 mod piece;
 mod prune;
 mod restore;

@@ -68,7 +68,7 @@ pub(crate) fn settings(store: Store, folder: PathBuf, history: Duration) -> Sett
         folder,
         excluded: Vec::new(),
         expected: Vec::new(),
-        history,
+        history: Some(history),
         patience: Duration::from_secs(10),
         run_program: legacy::run_as_child(),
     }
