@@ -9,7 +9,7 @@ TOOL_LINTS=(scripts typescript console workflows alerts dependencies advisories)
 
 # Each step test-CRATE runs the unit and integration tests of the crate meshkit-CRATE.
 CRATE_TESTS=(test-{statemachine,api-server,api-client,raft,replication,cli,jepsen-style-tests,chaos,controllers,agent})
-CRATE_TESTS+=(test-{agent-relay,agent-store,agent-supervisor,statemachine-serving,proto,api-input,api-manual,api-records,api-quic,api-https})
+CRATE_TESTS+=(test-{agent-keeper,agent-relay,agent-store,agent-supervisor,statemachine-serving,proto,api-input,api-manual,api-records,api-quic,api-https})
 CRATE_TESTS+=(test-{node,bench,fleet,harness,raft-rocksdb})
 # Each step e2e-SUBJECT runs a folder of tests/e2e. In each group the slowest steps come first, so that its lanes end together.
 END_TO_END_TESTS=(e2e-{services,cluster,regions,storage,shards,release,transport,auth,watch,docs,cli})
