@@ -258,7 +258,7 @@ def test_workers_and_agents_of_both_releases_reach_and_believe_each_other(
     run("tar", "-xzf", ROOT / f"tests/released/{LATEST}/python.tar.gz", "-C", package)
 
     service = test_asgi.Service(mesh, tmp_path, stack, 1)
-    workers = [service.start(test_asgi.UVICORN), service.start(test_asgi.UVICORN, PYTHONPATH=str(package))]
+    workers = [service.start(test_asgi.UVICORN, KEYS="path:2", PYTHONPATH=path) for path in ("", str(package))]
     entries = []
     for programs in (PROGRAMS, RELEASED):
         port = str(free_port())

@@ -20,6 +20,7 @@ MANUAL = (ROOT / "docs/services/python.md").read_text()
 APPLICATION, STORE = re.findall(r"(?s)```python\n(.*?)```", MANUAL)[:2]
 
 
+@pytest.mark.long
 def test_example_of_the_manual_keeps_every_item_through_two_moves_and_stops_at_ctrl_c(
     shared: DevMesh, tmp_path: Path, stack: ExitStack
 ) -> None:

@@ -265,7 +265,7 @@ def test_workers_agents_and_proxies_believe_each_others_proofs(
     upstream = free_address()
     flags = ["--service", service.name, "--upstream", upstream, "--cache", "none"]
     command = [sys.executable, "-m", "uvicorn", "--no-proxy-headers", "--port", upstream.split(":")[1], "asgi_app:api"]
-    worker = service.start(UVICORN).address()
+    worker = service.start(UVICORN, KEYS="path:2").address()
     agent = start_mesh(service, PROGRAMS, "agent", *flags, "--", *command)
     proxy = start_mesh(service, PROGRAMS, "proxy", "--namespace", service.name)
     wait_for(lambda: len(service.peers()) == 2)
@@ -277,3 +277,17 @@ def test_workers_agents_and_proxies_believe_each_others_proofs(
         # A receiver that does not believe the sender would append 127.0.0.1.
         for entry in (proxy, worker if endpoint == agent else agent):
             assert headers_seen(entry, {})["x-forwarded-for"] == "127.0.0.2", (entry, peer)
+
+
+@pytest.mark.long
+def test_proxy_takes_the_new_key_of_a_namespace_that_was_created_again(
+    shared: DevMesh, tmp_path: Path, stack: ExitStack
+) -> None:
+    service = Service(shared, tmp_path, stack, 1)
+    proxy = start_mesh(service, PROGRAMS, "proxy", "--namespace", service.name)
+
+    shared.cli("namespaces", "delete", service.name, "--force", "--confirm", service.name, "--yes", "--wait")
+    shared.cli("namespaces", "create", service.name, "--service", service.name, "--shards", "1", "--wait")
+    assert call(service.start(UVICORN).address(), "GET /inspect/a").status == 200
+
+    assert headers_seen(proxy, {})["x-forwarded-for"] == "127.0.0.2"
