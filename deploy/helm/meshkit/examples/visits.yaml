@@ -97,6 +97,8 @@ spec:
             - --admin=0.0.0.0:8090
             - --upstream=127.0.0.1:8081
             - --key=path:2
+            # One process serves all pages, because they are many and small. It restarts before a page leaves it.
+            # For tenants, rooms or documents, use --per-key instead, without --upstream, and with {port} in `args`.
             - --cache=restart
             - --state-dir=/run/meshkit-proofs
             - --
