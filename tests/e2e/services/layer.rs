@@ -52,6 +52,29 @@ async fn count(State(store): State<Store>, Path(key): Path<String>) {
     store.counts.lock().unwrap().insert(key, before + 1);
 }
 
+impl meshkit::layer::Store for Store {
+    type Value = u64;
+    type Error = StatusCode;
+
+    async fn load(&self, key: &str, _: &str) -> Result<u64, StatusCode> {
+        Ok(self.counts.lock().unwrap().get(key).copied().unwrap_or(0))
+    }
+
+    async fn save(&self, key: &str, _: &str, count: &u64) -> Result<(), StatusCode> {
+        self.counts.lock().unwrap().insert(key.to_owned(), *count);
+        Ok(())
+    }
+}
+
+async fn count_cached(
+    State(counts): State<KeyCache<Store>>,
+    Path(key): Path<String>,
+    Extension(claim): Extension<Claim>,
+) -> Result<String, StatusCode> {
+    counts.change(&key, &claim, |count| *count += 1).await?;
+    counts.read(&key, &claim, u64::to_string).await
+}
+
 async fn stall(State(store): State<Store>) {
     store.stall[0].add_permits(1);
     store.stall[1].acquire().await.unwrap().forget();
@@ -146,7 +169,7 @@ impl LayeredService {
             options,
         ))
         .unwrap();
-        let cached = post(cache::count).with_state(KeyCache::new(self.store.clone()));
+        let cached = post(count_cached).with_state(KeyCache::new(self.store.clone()));
         let app = axum::Router::new()
             .route("/cached/{key}", cached)
             .route("/count/{key}", post(count))

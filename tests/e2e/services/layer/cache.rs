@@ -1,44 +1,16 @@
 //! The ways in which a server with the layer forgets a key that has left it.
 
-use axum::{
-    Extension,
-    extract::{Path, State},
-};
 use harness::{
     SOON,
     api::clients::{client, wait},
 };
-use http::StatusCode;
 use meshkit::{
-    Claim, Peer,
-    layer::{self, Cache, KeyCache, Options, ShardLayer},
+    Peer,
+    layer::{Cache, Options, ShardLayer},
 };
 
-use super::{LayeredService, Store, send};
+use super::{LayeredService, send};
 use crate::services::run;
-
-impl layer::Store for Store {
-    type Value = u64;
-    type Error = StatusCode;
-
-    async fn load(&self, key: &str, _: &str) -> Result<u64, StatusCode> {
-        Ok(self.counts.lock().unwrap().get(key).copied().unwrap_or(0))
-    }
-
-    async fn save(&self, key: &str, _: &str, count: &u64) -> Result<(), StatusCode> {
-        self.counts.lock().unwrap().insert(key.to_owned(), *count);
-        Ok(())
-    }
-}
-
-pub(super) async fn count(
-    State(counts): State<KeyCache<Store>>,
-    Path(key): Path<String>,
-    Extension(claim): Extension<Claim>,
-) -> Result<String, StatusCode> {
-    counts.change(&key, &claim, |count| *count += 1).await?;
-    counts.read(&key, &claim, u64::to_string).await
-}
 
 fn join(fleet: &LayeredService, cache: Option<Cache>) -> meshkit::Result<ShardLayer> {
     let mut options = Options::key("path:2");
