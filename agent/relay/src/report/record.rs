@@ -39,7 +39,7 @@ named! {
 }
 
 named! {
-    /// The reason for an error or a wait. `docs/services/monitoring.md` explains each.
+    /// The reason for an error or a wait. `docs/services/agent.md` explains each.
     Cause {
         /// The key has no owner.
         NoOwner = "no_owner",
