@@ -265,7 +265,7 @@ fn entries_that_are_taken_from_the_lists_are_missed() {
         " console/dist/",
         " tests/e2e/storage/data.rs",
         " api/client/examples/peer.rs",
-        " @sdk",
+        " @sdk @agent",
         " api/python/tests/devmesh.py",
     ] {
         assert!(lists.contains(entry), "{entry}");

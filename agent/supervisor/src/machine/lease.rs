@@ -32,7 +32,7 @@ pub(super) struct Lease {
 impl Lease {
     /// Takes the time that is left after a renewal for the lease's length. No process needs more notice than its time to `save`.
     pub fn set(&mut self, now: Duration, until: Duration, save: Duration) {
-        // The same end can differ by the time between the readings of two clocks.
+        // Two readings of one end differ a little, because each takes two clocks.
         if until.abs_diff(self.until) < Duration::from_millis(10) {
             return;
         }
