@@ -28,6 +28,7 @@ pub(crate) struct NamespaceKind {
     pub is_exclusive: bool,
     pub is_elastic: bool,
     pub has_overlap: bool,
+    pub has_store: bool,
 }
 
 /// A contradiction, and its cure.
@@ -93,6 +94,7 @@ impl Mode {
         let has_changing_numbers = namespace.is_elastic && self.shard_filter(options).needs_fixed_numbers;
         let numbers_cure = "create the namespace with --shards, or let the command read MESH_RANGE";
         let objection = object_to_tls(options)
+            .or_else(|| object_to_missing_store(options, namespace))
             .or(objection)
             .or(has_changing_numbers.then_some((NUMBERS_CHANGE, numbers_cure)));
 
@@ -112,6 +114,14 @@ fn object_to_tls(options: &AgentOptions) -> Option<Objection> {
     is_half.then_some((
         "agents need TLS both on their listeners and between them",
         "give --tls-cert, --tls-key and --tls-ca together",
+    ))
+}
+
+fn object_to_missing_store(options: &AgentOptions, namespace: &NamespaceKind) -> Option<Objection> {
+    (namespace.has_store && options.store.is_none()).then_some((
+        "the data of its keys is in a store, and an agent without --store would serve them empty",
+        "give --per-key with the --store of the other agents. To do without that store, stop them, and run \
+         `mesh namespaces forget-store`",
     ))
 }
 

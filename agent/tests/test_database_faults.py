@@ -160,7 +160,7 @@ def test_failed_last_sync_keeps_the_folder_and_is_reported(sites: Sites) -> None
         database.execute("INSERT INTO notes VALUES ('unstored', NULL)")
 
     assert agent.stop() == 1
-    sites.service.wait_for_finding("no acknowledged write is lost")
+    sites.service.wait_for_finding("after its last response may not be stored")
     with closing(sqlite3.connect(sites.folders("a") / "unsaved/k/data.db")) as kept:
         assert kept.execute("SELECT count(*) FROM notes").fetchone() == (2,)
     assert sites.stored_notes() == ["one"]

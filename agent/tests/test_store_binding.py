@@ -24,6 +24,19 @@ def test_namespace_with_overlapping_owners_is_refused(local_sites: Sites) -> Non
     assert "would lose each other's writes" in refusal_of(local_sites.launch("a"))
 
 
+def test_agent_without_a_store_is_refused_once_the_namespace_has_one(local_sites: Sites) -> None:
+    write(local_sites.start_owner("a"), "one")
+    assert "would serve them empty" in refusal_of(local_sites.service.launch("b"))
+
+
+def test_release_under_a_running_key_keeps_its_folder_and_is_reported(local_sites: Sites) -> None:
+    agent = local_sites.start_owner("a")
+    write(agent, "one")
+    assert run_databases(local_sites.url, "release", "--yes").returncode == 0
+    local_sites.service.wait_for_finding("after its last response may not be stored")
+    assert "/unsaved/" in agent.log.read_text()
+
+
 def test_empty_store_is_refused_until_the_namespace_forgets_its_own(local_sites: Sites, tmp_path: Path) -> None:
     service, empty = local_sites.service, tmp_path / "mount point"
     agent = local_sites.start_owner("a")

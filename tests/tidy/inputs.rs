@@ -18,7 +18,14 @@ use super::{
 
 const LISTS: &str = "scripts/check/inputs.txt";
 /// `mesh` and the end-to-end tests contain these crates, but run them only for a test that has one of [`AGENT_SIGNS`].
-const AGENT_CRATES: [&str; 6] = ["agent", "agent/supervisor", "agent/keeper", "agent/relay", "agent/store", "api/meshkit"];
+const AGENT_CRATES: [&str; 6] = [
+    "agent",
+    "agent/supervisor",
+    "agent/keeper",
+    "agent/relay",
+    "agent/store",
+    "api/meshkit",
+];
 const AGENT_SIGNS: [&str; 4] = ["\"agent\"", "\"databases\"", "\"proxy\"", "use meshkit::"];
 /// A test that has this text starts another program, which is built from this file.
 const PROGRAM_SIGNS: [(&str, &str); 5] = [

@@ -157,6 +157,7 @@ async fn prepare(
         is_exclusive: namespace.is_exclusive,
         is_elastic: namespace.is_elastic,
         has_overlap: namespace.has_overlap(),
+        has_store: namespace.has_store,
     };
     namespace.check_service(&options.service)?;
     mode.check(options, &kind)?;

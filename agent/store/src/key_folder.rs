@@ -33,7 +33,9 @@ enum Stage {
     Starting(Box<Syncer>),
     /// The syncer has a task of its own, so that no sync is ever cancelled and followed by another.
     Serving(AbortOnDropHandle<(Box<Syncer>, Result<()>)>),
-    /// Nothing more can be stored.
+    /// The process has served, and this error keeps its last changes from being stored.
+    Failed(Error),
+    /// Nothing is left to store.
     Ended,
 }
 
@@ -87,7 +89,7 @@ impl KeyFolder {
         Ok(())
     }
 
-    /// Returns only if the process must be killed. It may be cancelled at any point.
+    /// Returns only if nothing more can be stored, so that the process must stop. It may be cancelled at any point.
     pub async fn failure(&mut self) -> Error {
         let Stage::Serving(task) = &mut self.stage else {
             return pending().await;
@@ -97,11 +99,12 @@ impl KeyFolder {
             None => Some(Error::new(
                 ErrorKind::Ended,
                 "the store has been released",
-                "stop this agent",
+                "restart the agent",
             )),
         };
-        self.stage = Stage::Ended;
-        error.unwrap_or_else(Error::claim_ended)
+        let error = error.unwrap_or_else(Error::claim_ended);
+        self.stage = Stage::Failed(error.clone());
+        error
     }
 
     /// Stores the last changes within a time, and keeps the folder for the next run. Call it after the process has exited.
@@ -122,6 +125,9 @@ impl KeyFolder {
                 Ok(syncer) => syncer,
                 Err(error) => return Err(self.set_aside(&error).await),
             },
+            Stage::Failed(error) if error.kind() == ErrorKind::Ended => return Err(self.set_aside(&error).await),
+            // A folder that has filled the disk, or has passed a limit, must not stay in the way of other keys.
+            Stage::Failed(error) => return Err(unstored(&error, "Its folder is deleted")),
             Stage::Ended => return Ok(()),
         };
 
@@ -160,10 +166,14 @@ impl KeyFolder {
             ),
             Err(why) => format!("Its folder could not be kept: {why}"),
         };
-        let detail =
-            format!("a key's last changes may not be stored, but no acknowledged write is lost: {error}. {place}");
-        Error::new(error.kind(), detail, error.hint())
+        unstored(error, &place)
     }
+}
+
+/// Explains the end of a run whose last changes are not stored. `place` is a sentence about its folder.
+fn unstored(error: &Error, place: &str) -> Error {
+    let detail = format!("a key's changes after its last response may not be stored: {error}. {place}");
+    Error::new(error.kind(), detail, error.hint())
 }
 
 async fn last_sync(

@@ -2,7 +2,23 @@
 
 use clap::{Arg, Command};
 
-const AGENT_COMMON_FLAGS: &[&str] = &["service", "per-key", "store", "listen", "key", "idle", "max-keys", "admin", "advertise", "per-shard", "cache", "upstream", "drain", "health", "context"];
+const AGENT_COMMON_FLAGS: &[&str] = &[
+    "service",
+    "per-key",
+    "store",
+    "listen",
+    "key",
+    "idle",
+    "max-keys",
+    "admin",
+    "advertise",
+    "per-shard",
+    "cache",
+    "upstream",
+    "drain",
+    "health",
+    "context",
+];
 const PROXY_COMMON_FLAGS: &[&str] = &["namespace", "listen", "admin", "key", "hold", "context"];
 
 const AGENT_EXAMPLES: &str = include_str!("agent_examples.txt");

@@ -53,6 +53,8 @@ pub struct Namespace {
     pub is_exclusive: bool,
     /// True if its shards split and merge.
     pub is_elastic: bool,
+    /// True if it is bound to a store that has the data of its keys.
+    pub has_store: bool,
     /// The time of its creation, in ms since 1970.
     pub created_ms: u64,
     has_one_shard: bool,
@@ -98,6 +100,7 @@ impl Namespace {
             router,
             is_exclusive: found.ownership() != Ownership::Affinity,
             is_elastic: found.elastic.is_some(),
+            has_store: found.store.is_some(),
             created_ms: found.created_at.map_or(0, |time| {
                 time.seconds.unsigned_abs() * 1_000 + u64::from(time.nanos.unsigned_abs() / 1_000_000)
             }),

@@ -303,7 +303,7 @@ impl<R: Role> Task<R> {
         tokio::select! {
             biased;
             () = self.until_order(|order| *order == Order::Abandon) => has_served.then(|| {
-                "a key's last changes may not be stored, but no acknowledged write is lost: its lease or its ownership has ended".to_owned()
+                "a key's changes after its last response may not be stored: its lease or its ownership has ended".to_owned()
             }),
             finished = folder.finish(drain, is_awaited) => finished.err().map(|error| explain(&error)),
         }

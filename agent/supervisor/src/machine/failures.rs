@@ -94,7 +94,8 @@ impl Unsaved {
                 format!("{process} exited with code {code} after its stop signal, so its last save may have failed")
             }
             Self::Interrupted => format!(
-                "{process} was killed after its stop signal, because it had not exited when its lease or its ownership ended"
+                "{process} was killed after its stop signal, because it had not exited when its lease or its ownership ended; \
+                 a longer lease gives it more time"
             ),
             Self::Unwarned => {
                 format!("{process} was killed without SIGTERM, because another peer may own its keys already")

@@ -8,7 +8,7 @@ use api_client::shards::key_hash;
 use super::{PerKey, describe_long_key, key::Key};
 use crate::{
     driver::Unstarted,
-    machine::{Phase, Reason, Refusal},
+    machine::{FailureKind, Phase, Reason, Refusal},
 };
 
 /// A key, as an operator names it.
@@ -152,7 +152,8 @@ impl PerKey {
         let refusal = match self.0.start(&key).await {
             Ok(()) => return Ok(()),
             Err(Unstarted::Refused(refusal)) => refusal,
-            Err(Unstarted::Ended(Some(failure))) => Refusal::Failed(failure),
+            Err(Unstarted::Ended(Some(failure))) if failure.kind == FailureKind::Absent => Refusal::Failed(failure),
+            Err(Unstarted::Ended(Some(failure))) => return Err(self.0.role.without_secret(&key, &failure.why)),
             Err(Unstarted::Ended(None)) => Refusal::NotRunning,
         };
         let (_, _, detail) = self.explain(&key, &refusal);
