@@ -22,8 +22,9 @@ def agents_of_all_modes(mesh: DevMesh, folder: Path, *flags: str) -> Iterator[li
             service, port = Service(mesh, folder / mode, stack), free_port()
             service.folder.mkdir()
             service.create(1)
-            arguments = ["--service", service.name, "--listen", f"{HOST}:{port}", "--key", "path:2", *mode_flags, *flags]
-            command = [sys.executable, "-S", HERE / "plain_service.py", "{port}", service.folder, "exit"]
+            arguments = ["--service", service.name, "--listen", f"{HOST}:{port}", "--key", "path:2"]
+            arguments += [*mode_flags, *flags]
+            command = [sys.executable, "-S", str(HERE / "plain_service.py"), "{port}", str(service.folder), "exit"]
             started.append((service, service.spawn("a", port, "agent", *arguments, "--", *command)))
         for service, agent in started:
             wait_for(agent.is_ready)
