@@ -34,7 +34,7 @@ def test_release_under_a_running_key_keeps_its_folder_and_is_reported(local_site
     write(agent, "one")
     assert run_databases(local_sites.url, "release", "--yes").returncode == 0
     local_sites.service.wait_for_finding("after its last response may not be stored")
-    assert "/unsaved/" in agent.log.read_text()
+    assert len(list(local_sites.service.folder.glob("**/unsaved/*/*.db"))) == 1
 
 
 def test_empty_store_is_refused_until_the_namespace_forgets_its_own(local_sites: Sites, tmp_path: Path) -> None:
