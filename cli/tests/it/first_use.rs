@@ -51,7 +51,7 @@ async fn examples_in_the_help_lack_only_a_mesh() {
             // An agent supervises its whole process, so it cannot run inside the test's.
             let output = std::process::Command::new(env!("CARGO_BIN_EXE_mesh"))
                 .env_clear()
-                .args(example.split_whitespace())
+                .args(example.split_whitespace().map(|word| word.trim_matches('\'')))
                 .output()
                 .unwrap();
             let error = String::from_utf8_lossy(&output.stderr);

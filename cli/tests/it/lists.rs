@@ -242,6 +242,8 @@ fn reading_commands(command: &clap::Command, line: &str, store: &Path) -> Vec<St
         ("mesh shards get" | "mesh shards history", _) => "orders/1",
         ("mesh databases list", _) => &format!("--store file://{}", store.display()),
         ("mesh databases get" | "mesh databases history", _) => return Vec::new(),
+        // Its rows come from agents, and not from the node.
+        ("mesh keys list", _) => return Vec::new(),
         (_, "locate") => "orders key",
         ("mesh shards diff", _) => "--from 1",
         (_, "simulate") => "--namespace orders",
